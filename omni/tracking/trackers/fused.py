@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.colors import estimate_noise
-from omni.correspondences.interface import MIN_SIGMA_PX
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX, MIN_SIGMA_PX, UNKNOWN_SIGMA_PX
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.patches import read_bare_surfaces
@@ -35,7 +35,13 @@ from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
-from omni.tracking.trackers.neighbors import Neighbors, NeighborSearch, hand_over_neighbors
+from omni.tracking.trackers.neighbors import (
+    KnownPaths,
+    Neighbors,
+    NeighborSearch,
+    hand_over_neighbors,
+    replace_neighbors,
+)
 from omni.tracking.trackers.table import TrackTable
 from omni.tracking.visibility.rules import measure_elapsed
 
@@ -52,6 +58,18 @@ SEARCH_POSITIONS = 32
 
 MIN_QUERY_POSITIONS = 8
 """Number of positions that a query counts as at least, however few frames are requested."""
+
+MAX_ENDING_WEIGHT = 0.5
+"""Weight of a query's neighbors that may end within the next window, before it takes new ones."""
+
+NUM_SIGHTING_FRAMES = 16
+"""Number of frames of a window among which one is chosen to find those."""
+
+CLEAR_SUPPORT = 0.8
+"""Support from which such a frame shows a query as well as any other, so that the last one wins."""
+
+HIDDEN_WEIGHT = 0.25
+"""Weight of a hidden position in the path that they should share. A position's support is added."""
 
 
 @dataclass
@@ -138,8 +156,7 @@ class FusedTracker:
     @torch.no_grad()
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue both sources in the next window."""
-        tables = map(self._get_table, (window, successor))
-        entered = replace(state, neighbors=hand_over_neighbors(state.neighbors, *tables))
+        entered = replace(state, neighbors=self._hand_over_neighbors(state, window, successor))
         if self._fields is None or state.points is None:
             return entered
 
@@ -206,6 +223,60 @@ class FusedTracker:
             field_error=state.points.error[:, None].expand_as(elapsed),
         )
         return tracks._replace(evidence=evidence), self._continue_from_entry(state, frames, fused)
+
+    def _hand_over_neighbors(self, state: _State, window: int, successor: int) -> Neighbors:
+        """Return the neighbors in the next window, with new ones where most do not last there."""
+        step = 1 if successor > window else -1
+        table, following = self._get_table(window), self._get_table(successor)
+        is_ending = following.find_ending(step)[following.match_rows(table.ids).to(self.device)]
+        size = BATCH_POSITIONS[self.device.type] // SEARCH_POSITIONS
+
+        def hand_over(batch: _State) -> Neighbors:
+            neighbors = batch.neighbors
+            needs_new = (neighbors.weight * is_ending[neighbors.index]).sum(1) > MAX_ENDING_WEIGHT
+            if needs_new.any() and not is_ending.all():
+                chosen = self._choose_again(batch.subset(needs_new), window, step, is_ending)
+                neighbors = neighbors.subset(torch.ones_like(needs_new))  # a copy
+                neighbors.assign(needs_new, chosen)
+            neighbors = hand_over_neighbors(neighbors, table, following)
+            if neighbors.is_replaced.any():
+                entry = neighbors.entry_frame[:1].cpu().numpy()
+                tracks = self._interpolate(replace(batch, neighbors=neighbors), successor, entry)
+                neighbors.entry_xy = tracks.estimate.xy[:, 0]
+            return neighbors
+
+        return state.map_batches(hand_over, size)
+
+    def _choose_again(self, state: _State, window: int, step: int, excluded: Tensor) -> Neighbors:
+        """Choose new neighbors at a late sighting in a window, in the direction `step`.
+
+        A hidden query thus does not continue on its occluder. A query keeps its neighbors if it is
+        never seen, or if the new ones move otherwise than it does.
+        """
+        table = self._get_table(window)
+        columns = evenly_spaced_indices(len(table.span), NUM_SIGHTING_FRAMES)
+        frames = table.span.start + columns
+        tracks = self._interpolate(state, window, frames)
+        xy, variance, support = tracks.estimate
+        lateness = step * torch.linspace(0, 1e-3, len(frames), device=self.device)  # breaks ties
+        best = (support.clamp(max=CLEAR_SUPPORT) + lateness).argmax(1)
+        cells = torch.arange(len(state), device=self.device), best
+
+        # A sighting may lie at the outline of an occluder, which only the path tells apart.
+        weight = (HIDDEN_WEIGHT + support) * _is_tracked(variance)
+        known = KnownPaths(torch.from_numpy(frames).to(self.device), xy, weight)
+        found = NeighborSearch().find(table, known.frames[best], xy[cells], excluded, known)
+        so_far = tracks.jacobian[cells], variance[cells], tracks.link_variance[cells]
+        neighbors = replace_neighbors(state.neighbors, found, table, *so_far)
+
+        new = self._interpolate(replace(state, neighbors=neighbors), window, frames).estimate
+        weight = weight * _is_tracked(new.variance)
+        agrees = (new.xy - xy).norm(dim=-1) < CONFIDENCE_RADIUS_PX * table.scale
+        is_kept = 2 * (weight * agrees).sum(1) <= weight.sum(1)
+        is_kept |= support[cells] <= self.fusion.visible_support
+        neighbors = neighbors.subset(torch.ones_like(is_kept))  # a copy
+        neighbors.assign(is_kept, state.neighbors.subset(is_kept))
+        return neighbors
 
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> Located:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
@@ -290,6 +361,11 @@ class FusedTracker:
         home_span = self.windows.spans[int(state.home[0])]
         home = interpolator.table.locate_tracks(home_span, self._read)
         return interpolator.interpolate(state.neighbors, frames, home)
+
+
+def _is_tracked(variance: Tensor) -> Tensor:
+    """Return a mask of the positions whose neighbors have begun and not ended, by variance."""
+    return variance < (UNKNOWN_SIGMA_PX / 2) ** 2
 
 
 def _load_interpolator(

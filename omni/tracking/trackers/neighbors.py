@@ -1,4 +1,4 @@
-"""Choose the long tracks that a query follows, once for the whole video.
+"""Choose the long tracks that a query follows, for as long as they last.
 
 Each of the nearest long tracks proposes a path: the query moves with that track, whose Jacobian
 rotates and stretches the offset between the two. A proposal is weighted by its distance, and by how
@@ -8,11 +8,13 @@ Shapes: N queries, K neighbors. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from omni.correspondences.interface import UNKNOWN_SIGMA_PX
 from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
 from omni.geometry.nearest import NearestPoints
@@ -20,7 +22,7 @@ from omni.geometry.records import ArrayRecord
 from omni.tracking.trackers.proposals import propose, solve, transform
 from omni.tracking.trackers.table import STATIC_LABEL, TrackTable
 
-__all__ = ["NeighborSearch", "Neighbors", "hand_over_neighbors"]
+__all__ = ["KnownPaths", "NeighborSearch", "Neighbors", "hand_over_neighbors", "replace_neighbors"]
 
 PIXEL_CORNERS = (-0.49, -0.49), (-0.49, 0.49), (0.49, -0.49), (0.49, 0.49)
 """Offsets from a position to the pixels from which its color is interpolated."""
@@ -28,10 +30,13 @@ PIXEL_CORNERS = (-0.49, -0.49), (-0.49, 0.49), (0.49, -0.49), (0.49, 0.49)
 NUM_LABELS = STATIC_LABEL + 1
 """Number of values that a label can take."""
 
+EXCLUDED_PX = 1e4
+"""Distance that is added for a track which must not be chosen."""
+
 
 @dataclass
 class Neighbors(ArrayRecord):
-    """Queries with the long tracks that they follow through the whole video.
+    """Queries with the long tracks that they follow.
 
     Attributes:
         frame: (N,) frame of each query.
@@ -48,6 +53,10 @@ class Neighbors(ArrayRecord):
         link_variance: (N, K) `LongTracks.link_variance` of the neighbors in the query's frame.
         inherited: (N, K) variance with which the neighbors entered the query's window. The query
             does not share that error.
+        is_replaced: (N,) mask of the queries that have outlasted their first neighbors.
+        entry_frame: (N,) frame in which the queries have entered the current window. It stands in
+            for the own frame of a replaced query, in which its witnesses may not exist.
+        entry_xy: (N, 2) positions of the replaced queries in that frame.
     """
 
     frame: Tensor
@@ -61,6 +70,23 @@ class Neighbors(ArrayRecord):
     axes: Tensor
     link_variance: Tensor
     inherited: Tensor
+    is_replaced: Tensor
+    entry_frame: Tensor
+    entry_xy: Tensor
+
+
+class KnownPaths(NamedTuple):
+    """The paths on which queries have come, which their new neighbors should share.
+
+    Attributes:
+        frames: (F,) frames of the window.
+        xy: (N, F, 2) positions.
+        weight: (N, F) how much each position counts.
+    """
+
+    frames: Tensor
+    xy: Tensor
+    weight: Tensor
 
 
 @dataclass(frozen=True)
@@ -84,6 +110,8 @@ class NeighborSearch:
             loses even against a track of that surface that is about to be covered.
         color_weight: Log of the factor by which a weight falls if the color error is twice the
             lowest one.
+        path_scale_px: Mean distance of a proposal from the query's known path, if there is one,
+            over which its weight falls by a factor of e.
     """
 
     num_candidates: int = 24
@@ -96,11 +124,22 @@ class NeighborSearch:
     max_color_error: float = 30.0
     foreign_error: float = 90.0
     color_weight: float = 4.0
+    path_scale_px: float = 1.0
 
-    def find(self, table: TrackTable, frame: Tensor, xy: Tensor) -> Neighbors:
-        """Choose and weight the long tracks of queries (N, 2) in frames (N,) of a window."""
+    def find(
+        self,
+        table: TrackTable,
+        frame: Tensor,
+        xy: Tensor,
+        excluded: Tensor | None = None,
+        known: KnownPaths | None = None,
+    ) -> Neighbors:
+        """Choose and weight the long tracks of queries (N, 2) in frames (N,) of a window.
+
+        The rows of the table in the mask `excluded` get no weight, unless there are no others.
+        """
         column = frame - table.span.start
-        distance, candidates = self._find_candidates(table, column, xy)
+        distance, candidates = self._find_candidates(table, column, xy, excluded)
         offset = xy.T[..., None] - table.xy[:, candidates, column[:, None]]
         local = solve(table.jacobian[:, candidates, column[:, None]], offset)
 
@@ -115,6 +154,8 @@ class NeighborSearch:
         score = -distance / self.distance_scale_px - self.color_weight * (error - lowest) / (
             lowest + 1
         )
+        if known is not None:
+            score -= _compare_paths(table, known, candidates, local) / self.path_scale_px
         score, best = score.topk(min(self.num_neighbors, candidates.shape[1]))
 
         each_query = torch.arange(len(xy), device=xy.device)[:, None]
@@ -133,10 +174,13 @@ class NeighborSearch:
             axes=axes.movedim(0, 2),
             link_variance=table.link_variance[index, column[:, None]],
             inherited=table.inherited[index],
+            is_replaced=torch.zeros_like(is_static),
+            entry_frame=frame,
+            entry_xy=xy,
         )
 
     def _find_candidates(
-        self, table: TrackTable, column: Tensor, xy: Tensor
+        self, table: TrackTable, column: Tensor, xy: Tensor, excluded: Tensor | None
     ) -> tuple[Tensor, Tensor]:
         """Return the penalized distances and the rows (N, candidates) of the nearest tracks."""
         count = min(self.num_candidates, len(table.ids))
@@ -149,6 +193,8 @@ class NeighborSearch:
             t, label = divmod(group, NUM_LABELS)
             penalty = -self.unconfident_px * (table.confidence[:, t] + 1e-6).log()
             penalty += self.other_label_px * (table.track_labels != label)
+            if excluded is not None:
+                penalty += EXCLUDED_PX * excluded
             # As a third coordinate, a penalty counts about half at the distance of a neighbor.
             tracks = torch.column_stack([table.xy[..., t].T / table.scale, 2 * penalty])
             search = NearestPoints(tracks[None, : table.ended_row])
@@ -200,8 +246,53 @@ class NeighborSearch:
         return error.masked_fill(~usable, self.max_color_error).amin(0)
 
 
+def _compare_paths(table: TrackTable, known: KnownPaths, index: Tensor, local: Tensor) -> Tensor:
+    """Return the mean distance (N, K) of the proposals of tracks (N, K) at offsets (2, N, K).
+
+    It is in pixels at a 256 px short side, and leaves out the frames that a track lacks.
+    """
+    cells = index[..., None], known.frames - table.span.start
+    paths = propose(table.xy[:, *cells], table.jacobian[:, *cells], local[..., None])
+    distance = (paths.movedim(0, -1) - known.xy[:, None]).norm(dim=-1) / table.scale
+    weight = known.weight[:, None] * (table.sigma[cells] < UNKNOWN_SIGMA_PX)
+    return (weight * distance).sum(2) / weight.sum(2).clamp(min=1e-6)
+
+
+def replace_neighbors(
+    queries: Neighbors,
+    found: Neighbors,
+    table: TrackTable,
+    jacobian: Tensor,
+    variance: Tensor,
+    link_variance: Tensor,
+) -> Neighbors:
+    """Let queries follow the neighbors that were found at a later sighting of them.
+
+    Args:
+        queries: The queries with their present neighbors.
+        found: Result of `NeighborSearch.find` for the sightings.
+        table: The table of both.
+        jacobian: (N, 2, 2) derivatives of the sightings by the queries.
+        variance: (N,) variance that the queries have gathered on the way there.
+        link_variance: (N,) the same from re-detections.
+    """
+    sigma = table.sigma[found.index, found.frame[:, None] - table.span.start]
+    offset = solve(jacobian.flatten(1).T[..., None], found.offset.movedim(-1, 0))
+    return replace(
+        queries,
+        index=found.index,
+        weight=found.weight,
+        offset=offset.movedim(0, -1),
+        local=found.local,
+        axes=(found.axes[..., None] * jacobian[:, None, None]).sum(3),
+        link_variance=found.link_variance + link_variance[:, None],
+        inherited=sigma.square() - variance[:, None],
+        is_replaced=torch.ones_like(queries.is_replaced),
+    )
+
+
 def hand_over_neighbors(queries: Neighbors, previous: TrackTable, table: TrackTable) -> Neighbors:
-    """Find the long tracks of queries in the table of the adjacent window."""
+    """Find the long tracks of queries in the adjacent window. `entry_xy` is not updated."""
     index = table.match_rows(previous.ids).to(queries.index.device)[queries.index]
 
     # These two frames are the same, unless a cutaway separates the windows.
@@ -221,4 +312,10 @@ def hand_over_neighbors(queries: Neighbors, previous: TrackTable, table: TrackTa
     ended_xy = previous.xy[:, queries.index, exit_column] * (index == table.ended_row)
     exit_offset = propose(ended_xy, old_jacobian, queries.local.movedim(-1, 0))
     local = solve(new_jacobian, exit_offset)
-    return replace(queries, index=index, local=local.movedim(0, -1), axes=axes.movedim(0, 2))
+    return replace(
+        queries,
+        index=index,
+        local=local.movedim(0, -1),
+        axes=axes.movedim(0, 2),
+        entry_frame=torch.full_like(queries.frame, entry_frame),
+    )

@@ -103,8 +103,14 @@ class Support:
         # The change of these offsets since the query.
         home_x, home_y = home.xy.flatten(1)
         home_entries = len(home.span) * witnesses + queries.frame[:, None] - home.span.start
-        dx = dx - (home_x.take(home_entries) - queries.xy[:, :1])
-        dy = dy - (home_y.take(home_entries) - queries.xy[:, 1:])
+        old_dx = home_x.take(home_entries) - queries.xy[:, :1]
+        old_dy = home_y.take(home_entries) - queries.xy[:, 1:]
+        if queries.is_replaced.any():
+            entries = len(table.span) * witnesses + queries.entry_frame[:, None] - table.span.start
+            is_replaced = queries.is_replaced[:, None]
+            old_dx = torch.where(is_replaced, x.take(entries) - queries.entry_xy[:, :1], old_dx)
+            old_dy = torch.where(is_replaced, y.take(entries) - queries.entry_xy[:, 1:], old_dy)
+        dx, dy = dx - old_dx, dy - old_dy
 
         radius = (
             table.scale * (self.return_radius_px + self.return_radius_growth * distance) + slack
