@@ -136,8 +136,12 @@ class TrackTable:
         return labels.masked_fill(self.static[columns, y, x] & (labels == 0), STATIC_LABEL)
 
     def find_ending(self, direction: int) -> Tensor:
-        """Return a mask (L + 1,) of the rows that end before the window does, in a direction."""
-        return self.sigma[:, -1 if direction > 0 else 0] == UNKNOWN_SIGMA_PX  # see `assemble`
+        """Return a mask (L + 1,) of the rows that end before the window does, in a direction.
+
+        `LongTracks.assemble` marks them by their sigma. A track that is lost beyond the margin of
+        its segment has the same, if it has inherited no error.
+        """
+        return self.sigma[:, -1 if direction > 0 else 0] == UNKNOWN_SIGMA_PX
 
     def match_rows(self, ids: Tensor) -> Tensor:
         """Return the rows (L' + 1,) of another window's tracks (L',), and of its ended ones."""
