@@ -166,7 +166,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, APPEARANCE, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=16,
+    version=17,
     indirect_inputs=(GLOBAL_MOTION, STRUCTURE),
     plan="omni.pipeline.stages.optimization:plan_long_tracks",
     title="long tracks",
@@ -187,7 +187,7 @@ QUERIES = Recipe(
     "queries",
     (*QUERY_INPUTS, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
-    version=12,
+    version=13,
 )
 FITTED_QUERIES = Recipe("fitted_queries", (QUERIES, FIT), ("output.source",))
 

@@ -12,6 +12,7 @@ from PIL import Image
 
 from omni.errors import wrap_errors
 from omni.storage.layout import RunPaths
+from omni.storage.store import Store
 
 __all__ = ["read_poster"]
 
@@ -23,6 +24,8 @@ def read_poster(folder: Path) -> bytes:
         if paths.plate.is_file():
             with av.open(str(paths.plate), format="mp4") as video:
                 image = next(video.decode(video=0)).to_ndarray(format="rgb24")
+        elif paths.spans.is_dir():
+            image = Store(folder).frames[0]
         else:
             image = np.load(paths.store / "frames.npy", mmap_mode="r")[0]
         jpeg = io.BytesIO()

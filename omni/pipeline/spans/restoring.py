@@ -36,8 +36,8 @@ SPANS_IN_USE = 3
 
 
 def measure_folder(folder: Path) -> int:
-    """Add up the sizes of the files in a folder, which may be changing."""
-    total = 0
+    """Add up the sizes of the files in a folder, which may be changing, or of one file."""
+    total = folder.stat().st_size if folder.is_file() else 0
     for parent, _, names in os.walk(folder):
         for name in names:
             with suppress(OSError):
@@ -60,7 +60,7 @@ def evict(folder: Path, budget_gb: float, in_use: int = SPANS_IN_USE) -> int:
         for _, paths in sorted(found, reverse=True)[in_use:][::-1]:
             for path in paths if excess > 0 else ():
                 with suppress(OSError):
-                    size = measure_folder(path) if path.is_dir() else path.stat().st_size
+                    size = measure_folder(path)
                     rename(path, doomed := path.with_name(f".{path.name}.evicted"))
                     remove(doomed)  # a part of a folder would pass for damaged
                     excess -= size

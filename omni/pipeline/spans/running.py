@@ -37,6 +37,9 @@ log = logging.getLogger(__name__)
 _KINDS = {LONG_TRACKS: ("forward", "backward"), FIT: ("fit",), QUALITY: ("quality",)}
 """The kinds of tasks of each stage after the preprocessing."""
 
+ESTIMATE_TOLERANCE = 0.25
+"""Part of the total time by which its estimate must change to be given again."""
+
 _QUIET_LOGGERS = "omni.pipeline.stages", "omni.pipeline.motion", "omni.preprocess", "omni.field"
 """These would repeat themselves in each span, and count its own frames."""
 
@@ -98,7 +101,7 @@ class _Run:
         self._kinds = kinds
         self._spans = work.recording.spans
         self._done: set[SpanTask] = set()
-        self._is_estimated = False
+        self._estimate_seconds = 0.0
         self._started = time.monotonic()
         store = plan.job.store
         self._adds_long_tracks = (
@@ -197,19 +200,18 @@ class _Run:
             self._estimate(count)
 
     def _estimate(self, count: int) -> None:
-        """Say once what the whole command will take, given the first `count` finished spans."""
-        if self._is_estimated:
-            return
-        self._is_estimated = True
+        """Say what the whole command will take, given its first spans, unless that is known."""
         job = self._job
         last, total = self._spans[count - 1], self._spans[-1].stop
-        seconds = sum(own for task, (own, _) in self.seconds.items() if task.span == count - 1)
-        remaining = seconds * (total - last.stop) / len(last) / self._jobs
+        own = sum(wall for task, (wall, _) in self.seconds.items() if task.span == count - 1)
+        remaining = own * (total - last.stop) / len(last) / self._jobs
+        seconds = time.monotonic() - self._started + remaining
+        if abs(seconds - self._estimate_seconds) < ESTIMATE_TOLERANCE * seconds:
+            return
+        self._estimate_seconds = seconds
         paths = job.paths
-        stored = measure_folder(job.store.spans[last].run) / len(last)
-        results = measure_folder(paths.long_tracks) + measure_folder(paths.windows)
-        results += paths.checkpoint.stat().st_size if paths.checkpoint.exists() else 0
-        size = total * (stored + results / last.stop)
+        results = sum(map(measure_folder, (paths.long_tracks, paths.windows, paths.checkpoint)))
+        size = total * (measure_folder(job.store.spans[last].run) / len(last) + results / last.stop)
         budget = 1e9 * job.config.disk_gb
         log.info(
             "frames up to %g are finished, and `omni view %s` shows them. All %d will take about "
@@ -217,7 +219,7 @@ class _Run:
             job.store.timeline.numbers[last[-1]],
             job.store.run,
             total,
-            tqdm.format_interval(time.monotonic() - self._started + remaining),
+            tqdm.format_interval(seconds),
             format_bytes(size),
             f" before the budget of {format_bytes(budget)} applies" if 0 < budget < size else "",
         )

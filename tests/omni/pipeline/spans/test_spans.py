@@ -280,7 +280,7 @@ def test_the_summary_and_the_estimate_cover_all_frames(video, tmp_path, caplog):
         quality = process(video, tmp_path).report["stages"]["quality"]
     assert list(quality["frames"]) == [str(t) for t in range(COUNT)]
     assert quality["shares"]["tracked"] > 0.9 and not quality["warnings"]
-    assert caplog.text.count(f"All {COUNT} will take about") == 1
+    assert "frames up to 8 are finished" in caplog.text and f"All {COUNT} will take" in caplog.text
 
 
 def test_spans_with_and_without_key_frames_are_joined(tmp_path):
