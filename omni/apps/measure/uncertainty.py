@@ -67,12 +67,13 @@ def propagate_errors(
     result = np.full((3, *roots.shape), np.nan)
     for cutoff, interval in set(zip(cutoffs[visible], intervals[visible], strict=True)):
         selected = visible & (cutoffs == cutoff) & (intervals == interval)
+        rows = selected.any(1)  # each point may have a cutoff of its own
         weights = impulse_response(cutoff * interval)
         # Jitter counts as far as the filter passes it: the central weight is the mean gain.
-        noise = jitter ** (JITTER_EXPONENT * weights.max())
+        noise = jitter[rows] ** (JITTER_EXPONENT * weights.max())
         for order in range(3):
-            scaled = roots * np.maximum(noise if order else 1.0, jump)
-            result[order][selected] = _filter_covariance(scaled, weights)[selected]
+            scaled = roots[rows] * np.maximum(noise if order else 1.0, jump[rows])
+            result[order][selected] = _filter_covariance(scaled, weights)[selected[rows]]
             weights = _differentiate_kernel(weights) / interval
     return result
 
