@@ -22,7 +22,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -210,7 +210,9 @@ def join_at_pins(tracks: Tracks, region: Region) -> Stretch:
 
     rows = np.r_[odds[:2, :-1].argmin(0), 1]
     columns = np.arange(len(times))
-    arrays = {name: array[rows, columns][None] for name, array in tracks.arrays.items()}
+    arrays: dict[str, Any] = {
+        name: array[rows, columns][None] for name, array in tracks.arrays.items()
+    }
     arrays["tracks"][0, :-1] = path
     joined = replace(tracks.subset(slice(1)), **arrays)
     hide_outside(joined, region)

@@ -130,7 +130,7 @@ class TrackCache:
         slot = self._get_slot(key)
         if not slot and self._folder is not None:
             table = ArrayFile(self._folder / f"{key}.npz", key).load().get("table")
-            if table is not None and (table.shape, table.dtype) == (shape, np.float32):
+            if table is not None and table.shape == shape and table.dtype == np.float32:
                 slot[:] = [table]
         return slot[0] if slot else None
 
