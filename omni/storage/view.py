@@ -18,6 +18,7 @@ class StoreView(Store):
     def __init__(self, parent: Store, frames: Sequence[int] | np.ndarray):
         self.run = parent.run
         self.folder = parent.folder
+        self.owner = parent.owner
         self.manifest = parent.manifest
         self.spans = Spans()
         self._parent = parent

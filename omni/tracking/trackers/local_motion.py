@@ -19,10 +19,10 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.seeding import describe_motion
 from omni.correspondences.sources import Trait, has_trait
 from omni.field.reader import FieldReader, Seeds
-from omni.geometry.coords import as_complex, tolerance_scale
+from omni.geometry.coords import tolerance_scale
 from omni.geometry.gaps import bridge_gaps
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.runtime.threads import chunk_slices
+from omni.runtime.kernels import as_input, kernel
 
 __all__ = [
     "MIN_SEEN_CONFIDENCE",
@@ -52,9 +52,6 @@ MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 
 NUM_NEIGHBORS = 11
 """Number of tracks whose offsets from a track show its rotation and scale."""
-
-BATCH_POSITIONS = 2**12
-"""Number of positions whose rotation and scale are fitted at once. Each takes about 1 kB."""
 
 NEIGHBOR_SPACING_PX = 4.0
 """Spacing to which these tracks are thinned out. On a small object, the nearest ones are closer to
@@ -90,15 +87,15 @@ class Attachment(NamedTuple):
 def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
     """Fit a rotation and scale (4, L, T) to each track's neighbors, in frames of `size` (h, w).
 
-    Positions are treated as complex numbers, so that a rotation and scale is one complex factor.
     Tracks with too few confident neighbors get the identity.
     """
     xy = tracks.xy.numpy() / np.float32(tolerance_scale(size))
     starts = tracks.starts.numpy()
-    paths = as_complex(xy)
-    confidence = tracks.confidence.numpy()
+    x, y = (as_input(xy[..., axis], np.float32) for axis in range(2))
+    confidence = as_input(tracks.confidence.numpy(), np.float32)
 
-    factor = np.ones_like(paths)
+    entries = np.zeros((4, *x.shape), np.float32)
+    entries[::3] = 1
     for t in np.unique(starts).tolist():
         seen = np.flatnonzero(confidence[:, t] > 0.5)
         _, one_per_cell = np.unique(xy[seen, t] // NEIGHBOR_SPACING_PX, axis=0, return_index=True)
@@ -109,12 +106,7 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
         features = describe_motion(xy, t)
         ranks = range(2, NUM_NEIGHBORS + 2)  # the nearest is the track itself, or too close to it
         _, nearest = cKDTree(features[candidates]).query(features[rows], ranks)
-        for batch in chunk_slices(len(rows), max(1, BATCH_POSITIONS // paths.shape[1])):
-            own, neighbors = rows[batch], candidates[nearest[batch]]
-            offset = paths[neighbors] - paths[own, None]
-            factor[own] = _fit_similarity(offset[..., t, None], offset, confidence[neighbors])
-
-    entries = np.stack([factor.real, -factor.imag, factor.imag, factor.real])
+        _fit_similarity(x, y, confidence, rows, candidates[nearest], t, entries)
     return replace_degenerate(torch.from_numpy(entries))
 
 
@@ -164,29 +156,73 @@ def replace_degenerate(jacobian: Tensor) -> Tensor:
     return torch.where(is_regular, jacobian, identity)
 
 
-def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarray) -> np.ndarray:
-    """Fit the complex factors (L, T) that map the initial offsets of neighbors to each frame.
+@kernel
+def _fit_similarity(
+    x: np.ndarray,
+    y: np.ndarray,
+    confidence: np.ndarray,
+    rows: np.ndarray,
+    neighbors: np.ndarray,
+    start: int,
+    jacobians: np.ndarray,
+) -> None:
+    """Fit the rotation and scale that map the initial offsets of neighbors to each frame.
 
     The median of the neighbors' own factors selects the inliers of a least-squares fit.
 
     Args:
-        start: (L, K, 1) complex offsets of each track's neighbors in the frame where it starts.
-        offset: (L, K, T) complex offsets in all frames.
-        confidence: (L, K, T) confidences of the neighbors.
+        x: (L, T) positions of all tracks.
+        y: (L, T) likewise.
+        confidence: (L, T) their confidences.
+        rows: (N,) tracks that start in one frame.
+        neighbors: (N, K) rows of their neighbors.
+        start: That frame.
+        jacobians: (4, L, T) result, of which these rows are set.
     """
-    products = offset * start.conj()
-    squared_distance = np.abs(start) ** 2
-    factors = (products + 1e-3) / (squared_distance + 1e-3)
-    real, imaginary = np.sort([factors.real, factors.imag], 2)[:, :, NUM_NEIGHBORS // 2]
-    median = real + 1j * imaginary
+    count, length = neighbors.shape[1], x.shape[1]
+    products = np.empty((2, count, length), np.float32)
+    factors = np.empty((2, count, length), np.float32)
+    sums = np.empty((3, length), np.float32)
+    small, one, ridge = np.float32(1e-3), np.float32(1), np.float32(RIDGE_PX2)
+    for n, row in enumerate(rows):
+        for k, other in enumerate(neighbors[n]):
+            u, v = x[other, start] - x[row, start], y[other, start] - y[row, start]
+            inverse = one / (u * u + v * v + small)
+            for t in range(length):
+                dx, dy = x[other, t] - x[row, t], y[other, t] - y[row, t]
+                products[0, k, t] = dx * u + dy * v
+                products[1, k, t] = dy * u - dx * v
+            for t in range(length):
+                factors[0, k, t] = (products[0, k, t] + small) * inverse
+                factors[1, k, t] = products[1, k, t] * inverse
 
-    residual = np.abs(offset - median[:, None] * start)
-    tolerance = TOLERANCE_PX + TOLERANCE_FRACTION * np.abs(start)
-    weight = confidence / (1 + (residual / tolerance) ** 2) ** 2
+        # A bubble sort of the upper half has no branches, so it handles many frames at once.
+        for part in range(2):
+            for last in range(count - 1, count // 2 - 1, -1):
+                for k in range(last):
+                    low, high = factors[part, k], factors[part, k + 1]
+                    for t in range(length):
+                        low[t], high[t] = min(low[t], high[t]), max(low[t], high[t])
+        real, imaginary = factors[0, count // 2], factors[1, count // 2]
 
-    numerator = (weight * products).sum(1) + RIDGE_PX2
-    denominator = (weight * squared_distance).sum(1) + RIDGE_PX2
-    return numerator / denominator
+        sums[:] = 0
+        for k, other in enumerate(neighbors[n]):
+            u, v = x[other, start] - x[row, start], y[other, start] - y[row, start]
+            squared = u * u + v * v
+            inverse = np.float32((TOLERANCE_PX + TOLERANCE_FRACTION * np.sqrt(squared)) ** -2)
+            for t in range(length):
+                dx = x[other, t] - x[row, t] - (real[t] * u - imaginary[t] * v)
+                dy = y[other, t] - y[row, t] - (real[t] * v + imaginary[t] * u)
+                misfit = one + (dx * dx + dy * dy) * inverse
+                weight = confidence[other, t] / (misfit * misfit)
+                sums[0, t] += weight * products[0, k, t]
+                sums[1, t] += weight * products[1, k, t]
+                sums[2, t] += weight * squared
+        for t in range(length):
+            cosine = (sums[0, t] + ridge) / (sums[2, t] + ridge)
+            sine = sums[1, t] / (sums[2, t] + ridge)
+            jacobians[0, row, t] = jacobians[3, row, t] = cosine
+            jacobians[1, row, t], jacobians[2, row, t] = -sine, sine
 
 
 def _find_missed(tracks: LongTracks, is_far: Tensor) -> Tensor:

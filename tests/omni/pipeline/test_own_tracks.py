@@ -146,7 +146,9 @@ def test_the_summary_reports_the_points_as_they_are_now(edits, caplog, monkeypat
 
 def test_saved_queries_in_unfinished_frames_are_left_out(edits):
     Path("q.csv").write_text("t,y,x\n9,5,5\n3,6,7\n")
-    saved = read_saved_queries(Path("run"), replace(edits.frames, num_unfinished=6))
+    whole = edits.frames.timeline
+    frames = replace(edits.frames, timeline=whole.at(whole.times[:-6]), whole=whole)
+    saved = read_saved_queries(Path("run"), frames)
     assert saved.points.tolist() == [[3, 6, 7]] and saved.names == [""]
 
 

@@ -155,7 +155,7 @@ def test_every_setting_that_changes_a_result_belongs_to_a_stage():
     keys = flatten_settings(omni.Config())
     free = {key for key in keys if not any(stage.depends_on(key) for stage in list_stages())}
     assert free == {
-        *("device", "threads", "flow.workers", "output.chunk"),
+        *("device", "threads", "disk_gb", "flow.workers", "output.chunk"),
         *("optim.checkpoint_seconds", "optim.cuda_graphs"),
     }
 
@@ -523,7 +523,7 @@ def test_a_new_version_is_announced_and_repeats_its_changed_stages(stage, monkey
 
 def test_a_fit_is_repeated_if_other_windows_are_planned(monkeypatch):
     windows = [range(2), range(1, 3)]
-    monkeypatch.setattr("omni.preprocess.windows.split_into_windows", lambda *_: windows)
+    monkeypatch.setattr("omni.preprocess.windows.split_into_windows", lambda *_, **__: windows)
     assert omni.fit("run").report["stages"]["fit"]["windows"] == [[0, 1], [1, 2]]
 
 

@@ -189,7 +189,7 @@ def test_item_modified_after_completion_is_recomputed(tmp_path):
     assert write_items(tmp_path, "k", [2]) == [0, 1, 3]
 
 
-@pytest.mark.parametrize("version", [1, 3])
+@pytest.mark.parametrize("version", [1, 4])
 @pytest.mark.parametrize("open_store", [Store, Store.create])
 def test_other_format_version_is_rejected(tmp_path, version, open_store):
     (tmp_path / "manifest.json").write_text(json.dumps({"format_version": version, "stages": {}}))
