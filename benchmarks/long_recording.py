@@ -12,6 +12,7 @@ one core, the times on more cores are predicted by a replay of its tasks, each o
 import argparse
 import heapq
 import json
+import math
 import shutil
 import subprocess
 import sys
@@ -108,11 +109,21 @@ def replay(seconds: dict[SpanTask, float], cores: int) -> float:
 
 
 def predict_speedups(run: Path, cpu_seconds: float, cores: list[int]) -> dict[str, float]:
-    """Replay the tasks in a run's report. All other time of the command counts as serial."""
-    tasks = read_json(run / "report.json")["stages"].get("spans", {}).get("tasks", {})
+    """Replay the tasks in a run's report, and then the previews, which have a part for each span.
+
+    All other time of the command counts as serial.
+    """
+    stages = read_json(run / "report.json")["stages"]
+    tasks = stages.get("spans", {}).get("tasks", {})
     seconds = {SpanTask(name.split()[0], int(name.split()[1])): t[1] for name, t in tasks.items()}
-    serial = cpu_seconds - sum(seconds.values())
-    return {f"speedup_{n}": cpu_seconds / (serial + replay(seconds, n)) for n in cores if seconds}
+    previews = sum(stages[name]["cpu_seconds"] for name in ("visualize", "plate") if name in stages)
+    serial = cpu_seconds - sum(seconds.values()) - previews
+    parts = len({task.span for task in seconds})
+
+    def predict(n: int) -> float:
+        return serial + replay(seconds, n) + previews / parts * math.ceil(parts / n)
+
+    return {f"speedup_{n}": cpu_seconds / predict(n) for n in cores if seconds}
 
 
 def measure_later_work(folder: Path) -> dict[str, float]:

@@ -18,6 +18,7 @@ from omni.io.tracks.queries import Queries, apply_order, read_valid_queries
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import track
 from omni.pipeline.run import Run
+from omni.pipeline.spans.bookmark import Bookmark
 from omni.pipeline.videos import default_folder
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.isolation import isolate
@@ -143,26 +144,25 @@ class _Reader:
         self.start = 0
         self._given = queries
         self._queries: NamedQueries | None = None
-        self._states: dict[bool, dict] = {}
+        self._bookmarks = {False: Bookmark(), True: Bookmark()}  # without and with the fit
 
     def read(self, run: Run, stop: int) -> Tracks:
         """Return the tracks in the frames from `start` to `stop`, and move on."""
         points, names = self._queries = self._queries or self._load_queries(run)
-        times = np.arange(self.start, stop, dtype=float)
-        self.start = stop
         has_fit = bool(run.fitted and run.fitted.finished)
-        predictor = (run if has_fit else run.without_fit()).predictor
-        sparse = predictor.uncorrected.resume(self._states.setdefault(has_fit, {}))
+        run = run if has_fit else run.without_fit()
+        bookmark = self._bookmarks[has_fit]
+        bookmark.start, self.start = self.start, stop
         is_due = points[:, 0] <= stop - 1
-        is_edited = is_due & predictor.corrections.is_edited(points)
+        is_edited = is_due & run.corrections.is_edited(points)
         masks = is_due & ~is_edited, is_edited, ~is_due
-        parts = [
-            method(points[rows], times)
-            for method, rows in zip(
-                (sparse.tracks, predictor.tracks, sparse.await_queries), masks, strict=True
-            )
-            if rows.any()
-        ]
+        with bookmark.advance(run, stop) as (sparse, times):
+            methods = sparse.tracks, run.predictor.tracks, sparse.await_queries
+            parts = [
+                method(points[rows], times)
+                for method, rows in zip(methods, masks, strict=True)
+                if rows.any()
+            ]
         order = np.concatenate([np.flatnonzero(rows) for rows in masks]).argsort()
         return Tracks.concatenate(parts).subset(order).with_names(names)
 

@@ -40,8 +40,8 @@ class Audit(NamedTuple):
     """Tracks with the evidence against them.
 
     Attributes:
-        tracks: N tracks in every frame.
-        mismatched: (N, T) mask of the positions that the original frames have shown to be wrong.
+        tracks: N tracks.
+        mismatched: (N, M) mask of the positions that the original frames have shown to be wrong.
     """
 
     tracks: Tracks
@@ -126,13 +126,25 @@ class TrackPredictor:
         arrays = self.to_arrays(finish_tracks(lost, elapsed, self.store.size))
         return self.to_tracks(queries, times, arrays)
 
-    def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:
-        """Return `tracks` in every frame, with the evidence against them."""
-        queries, times = self.validate(query_points)
+    def audit(
+        self,
+        query_points: np.ndarray,
+        progress: Progress = no_progress,
+        times: np.ndarray | None = None,
+    ) -> Audit:
+        """Return `tracks` with the evidence against them."""
+        queries, times = self.validate(query_points, times)
         convert = partial(self.to_arrays, names=[*ARRAY_DTYPES, "mismatched"])
         arrays = self._collect(queries, times, convert, progress, check_appearance=True)
         mismatched = arrays.pop("mismatched")
         return Audit(self.to_tracks(queries, times, arrays), mismatched)
+
+    def join(self, parts: Sequence[Audit]) -> Audit:
+        """Join the audits of the same queries in consecutive frames, which are all of the video."""
+        first = parts[0].tracks
+        arrays = {name: np.hstack([p.tracks.arrays[name] for p in parts]) for name in ARRAY_DTYPES}
+        tracks = self.to_tracks(*self.validate(first.query_points), arrays)
+        return Audit(tracks, np.hstack([part.mismatched for part in parts]))
 
     def select(
         self,

@@ -93,6 +93,7 @@ def draw_tracks(
     colors: np.ndarray | None = None,
     numbered: bool = False,
     camera: np.ndarray | None = None,
+    times: range | None = None,
 ) -> Iterator[np.ndarray]:
     """Draw anti-aliased tracks with fading trails on copies of the frames.
 
@@ -109,6 +110,7 @@ def draw_tracks(
         numbered: Label each visible point with its track index.
         camera: (T, 2, 3) affine maps from each frame to any one frame, in pixels of the tracks.
             Trails then stay on the scene, so that only what moves through it has one.
+        times: Indices of the `frames` in the tracks, if they are only some.
 
     Yields:
         T annotated uint8 RGB frames.
@@ -120,7 +122,7 @@ def draw_tracks(
     # not depend on their length.
     layer: np.ndarray | None = None
     previous: _FixedPoints | None = None
-    for t, frame in zip(range(tracks.tracks.shape[1]), frames, strict=True):
+    for t, frame in zip(times or range(tracks.tracks.shape[1]), frames, strict=True):
         canvas = _enlarge(frame)
         size = canvas.shape[:2]
         frame_colors = colors if colors.ndim == 2 else colors[t]

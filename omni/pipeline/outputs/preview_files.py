@@ -94,7 +94,7 @@ def plan_plate(job: Job, keys: Keys) -> Task:
     video = job.video
     if video is None or PLATE not in job.stages:
         return Task(file, key=file.inspect(job, PLATE, "").key)
-    return Task(file, partial(previews.write_plate, file.path, video))
+    return Task(file, partial(previews.write_plate, job.store, video))
 
 
 def plan_dense_video(job: Job, keys: Keys) -> Task:
@@ -144,7 +144,7 @@ def renew_previews(run: Run) -> None:
             write = partial(previews.write_field_video, run)
             tasks.append(partial(renew, FIELD_VIDEO, OutputFile(paths.field_video), write))
         if video is not None and not paths.plate.is_file():
-            tasks.append(partial(previews.write_plate, paths.plate, video))
+            tasks.append(partial(previews.write_plate, run.store, video))
         dense = _describe_dense_video(paths.dense)
         has_dense = OutputFile.as_recorded(paths.dense).is_stored(DENSE, keys, run.config)
         if has_dense and not dense.is_stored(DENSE_VIDEO, keys, run.config):

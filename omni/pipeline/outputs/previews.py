@@ -3,21 +3,24 @@
 import logging
 import math
 from collections.abc import Iterable, Iterator
+from itertools import islice, pairwise, starmap
 from pathlib import Path
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
+from omni.io.video.parts import write_in_parts
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
-from omni.io.video.writing import write_video
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
 from omni.pipeline.outputs.track_loading import load_corrected_tracks
 from omni.pipeline.run import Run
-from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import raise_if_canceled
+from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
+from omni.storage.store import Store
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.dense import draw_dense_tracks
 from omni.viz.field_video import render_field_video
@@ -41,6 +44,9 @@ NUM_LABELED_TRACKS = 80
 MAX_DRAWN_TRACKS = 5000
 """Limit on the given tracks that are drawn. Dense tracks would hide the video."""
 
+TRAIL_FRAMES = 20
+"""Age at which the trails have faded, and so the frames that are drawn ahead of a span."""
+
 log = logging.getLogger(__name__)
 
 
@@ -63,8 +69,14 @@ def write_overlay(
         else:
             tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
         camera = run.scene.camera.maps_to(0, store.region.corner, store.region.extent)
-        drawn = draw_tracks(_until_canceled(read_display_frames(run, video)), tracks, camera=camera)
-        write_preview(run.paths.overlay, drawn, store.timeline.playback_fps, store.timeline.numbers)
+
+        def draw(part: range) -> Iterator[np.ndarray]:
+            times = range(max(0, part.start - TRAIL_FRAMES), part.stop)
+            frames = _until_canceled(read_display_frames(run, video, times))
+            drawn = draw_tracks(frames, tracks, camera=camera, times=times)
+            return islice(drawn, part.start - times.start, None)
+
+        write_in_parts(run.paths.overlay, draw, _split(store), store.timeline.playback_fps)
 
 
 def write_field_video(run: Run) -> None:
@@ -84,11 +96,20 @@ def write_dense_video(run: Run, video: VideoSource | None = None) -> None:
         write_preview(paths.dense_video, drawn, store.timeline.playback_fps, store.timeline.numbers)
 
 
-def write_plate(path: Path, video: VideoSource) -> None:
-    """Write a copy of the video that browsers can play, for the viewer."""
-    with progress_bar("plate.mp4", len(video), unit="frames") as bar:
-        copied = with_progress(_until_canceled(video), bar.update)
-        write_video(path, copied, video.timeline.playback_fps, fast=True)
+def write_plate(store: Store, video: VideoSource) -> None:
+    """Write `plate.mp4`, a copy of the video that browsers can play, for the viewer."""
+
+    def draw(part: range) -> Iterator[np.ndarray]:
+        return _until_canceled(video.read(np.array(part)))
+
+    with record_stage(store.run, "plate"):
+        write_in_parts(RunPaths(store.run).plate, draw, _split(store), video.timeline.playback_fps)
+
+
+def _split(store: Store) -> list[range]:
+    """Return the frames of each span, without the one that it shares with the previous span."""
+    stops = [span.stop for span in store.spans] or [store.num_frames]
+    return [*starmap(range, pairwise([0, *stops]))]
 
 
 def _until_canceled(frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
@@ -170,9 +191,13 @@ def _compute_overlay_tracks(
     return join_neighbors(cover_video(run, step * spacing, initial), initial)
 
 
-def read_display_frames(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:
+def read_display_frames(
+    run: Run, video: VideoSource | None = None, times: range | None = None
+) -> Iterable[np.ndarray]:
     """Iterate over the source frames, or over upscaled stored frames if the video is missing."""
+    store = run.store
     try:
-        return iter(run.video if video is None else video)
+        video = run.video if video is None else video
+        return iter(video) if times is None else video.read(np.array(times))
     except OmniError:
-        return map(run.store.to_video_size, run.store.frames)
+        return (store.to_video_size(store.frames[t]) for t in times or store.span)

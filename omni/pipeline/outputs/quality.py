@@ -93,28 +93,12 @@ def assess_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
     small = slice(len(queries), None)
     if refiner := run.load_refiner():
         queries = np.r_[queries, place_small_object_probes(refiner.frames, usable)]
-    tracks, mismatched = _complete_audit(run, queries, known)
+    with progress_bar("quality", len(queries), unit="tracks") as bar:
+        tracks, mismatched = run.predictor.audit(queries, bar.update, known)
     observable = tracks.visibility > 0
     wrong = _find_wrong_tracks(tracks.visible | tracks.lost, mismatched & observable)[small]
     counts = int(wrong.sum()), len(wrong)
     return summarize_quality(run, tracks.subset(spread), mismatched[spread], counts)
-
-
-def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit:
-    """Return the tracks of queries (N, 3), of which only the unknown ones are computed."""
-    rows = {
-        tuple(query): k
-        for k, query in enumerate(known.tracks.query_points.tolist() if known else ())
-    }
-    index = np.array([rows.get(tuple(query), -1) for query in queries.tolist()], int)
-    with progress_bar("quality", int((index < 0).sum()), unit="tracks") as bar:
-        new = run.predictor.audit(queries[index < 0], bar.update)
-    if known is None:
-        return new
-    reused = index[index >= 0]
-    order = np.argsort(index >= 0, kind="stable").argsort()
-    tracks = Tracks.concatenate([new.tracks, known.tracks.subset(reused)])
-    return Audit(tracks.subset(order), np.r_[new.mismatched, known.mismatched[reused]][order])
 
 
 def log_quality(record: dict[str, Any], is_brief: bool = False) -> None:

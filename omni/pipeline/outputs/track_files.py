@@ -40,6 +40,7 @@ from omni.tracking.visibility.lost_tracks import (
 __all__ = [
     "hash_queries",
     "hash_run_edits",
+    "holds_tracks",
     "locate_tracks",
     "plan_dense_tracks",
     "plan_tracks",
@@ -110,11 +111,15 @@ def plan_unfitted_tracks(job: Job, keys: Keys) -> Task:
     return _plan_queries(job, keys, UNFITTED_TRACKS, job.paths.unfitted_tracks)
 
 
+def holds_tracks(job: Job, keys: Keys, stage: Stage, path: Path) -> bool:
+    """Return whether a file has the tracks of a command, apart from the corrected ones."""
+    file = _TrackFile(path, hash_queries(job, path), read_output_record(path).edits)
+    return file.is_stored(stage, keys, job.config)
+
+
 def _plan_queries(job: Job, keys: Keys, stage: Stage, path: Path) -> Task:
     file = _TrackFile(path, hash_queries(job, path), hash_run_edits(job))
-    # If only the corrections differ, all other tracks are read from the file.
-    recorded = replace(file, edits=read_output_record(path).edits)
-    is_reused = recorded.is_stored(stage, keys, job.config)
+    is_reused = holds_tracks(job, keys, stage, path)
     task = _plan_file(job, keys, stage, file, partial(_write_tracks, job, is_reused))
     is_refined = needs_original_frames(job.config, has_field=stage is TRACKS)
     if job.video is not None and is_refined and not is_reused:
@@ -162,7 +167,9 @@ def _write_tracks(job: Job, is_reused: bool) -> None:
     run, queries, names, num_added = _list_queries(job)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
-            audit = None if is_reused else run.predictor.audit(queries, bar.update)
+            parts = job.byproducts.pop(UNFITTED_TRACKS, None)  # from the tasks of the spans
+            known = run.predictor.uncorrected.join(parts) if parts else None
+            audit = None if is_reused else run.predictor.audit(queries, bar.update, known)
             if audit is None:
                 tracks = run.predictor.tracks(queries, None, bar.update)
             else:

@@ -12,9 +12,11 @@ from tqdm import tqdm
 
 from omni.pipeline.motion.correspondences import locate_long_tracks
 from omni.pipeline.motion.workers import estimate_window_memory
+from omni.pipeline.outputs.track_files import holds_tracks
+from omni.pipeline.spans.bookmark import Bookmark
 from omni.pipeline.spans.plan import LongPlan
 from omni.pipeline.spans.restoring import evict, measure_folder
-from omni.pipeline.spans.tasks import PREPROCESSING, SpanTask, Work, list_tasks
+from omni.pipeline.spans.tasks import PREPROCESSING, Outcome, SpanTask, Work, list_tasks
 from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.runtime.executor import JobExecutor
 from omni.runtime.files import format_bytes
@@ -28,7 +30,8 @@ from omni.storage.lock import read_lock
 from omni.storage.previous import release_results
 from omni.storage.publishing import publish_spans
 from omni.storage.report import record_stage
-from omni.storage.stage import FIT, LONG_TRACKS, MATCHES, QUALITY
+from omni.storage.stage import FIT, LONG_TRACKS, MATCHES, QUALITY, UNFITTED_TRACKS
+from omni.tracking.predictor import Audit
 
 __all__ = ["run_spans"]
 
@@ -57,9 +60,8 @@ def run_spans(plan: LongPlan) -> None:
     later = [] if MATCHES in job.stages else [s for s in _KINDS if s in job.stages]
     kinds = [*PREPROCESSING, *(kind for stage in later for kind in _KINDS[stage])]
     names = [stage.name for stage in job.stages]
-    work = Work(
-        plan.recording, names, plan.video, read_lock(store.run), job.inputs.request.previews
-    )
+    previews, points = job.inputs.request.previews, job.inputs.points
+    work = Work(plan.recording, names, plan.video, read_lock(store.run), previews, points)
     if job.removes_layer:
         remove_fixed_layer(*job.layer_inputs)  # stores the pattern for all tasks
     run = _Run(plan, work, kinds)
@@ -77,6 +79,7 @@ def run_spans(plan: LongPlan) -> None:
                 entry |= summarize()
 
     report("preprocess", PREPROCESSING, store.summarize)
+    job.byproducts[UNFITTED_TRACKS] = run.audits
     if later:
         tracks = locate_long_tracks(store, job.config)
         tracks.files.remove_other_windows()
@@ -88,11 +91,24 @@ def run_spans(plan: LongPlan) -> None:
     plan.refresh()
 
 
+def _has_points_to_follow(plan: LongPlan) -> bool:
+    """Return whether a command without a fit has to track points that start in the first span."""
+    job = plan.job
+    points = job.inputs.points
+    first = job.config.output.frame if points is None else points[:, 0].min(initial=math.inf)
+    return (
+        UNFITTED_TRACKS in job.stages
+        and first <= plan.recording.spans[0][-1]
+        and not holds_tracks(job, plan.keys, UNFITTED_TRACKS, job.paths.unfitted_tracks)
+    )
+
+
 class _Run:
     """The state of the tasks.
 
     Attributes:
         seconds: The wall and CPU time of each task that has run.
+        audits: The result of each task `tracks`.
     """
 
     def __init__(self, plan: LongPlan, work: Work, kinds: list[str]):
@@ -109,7 +125,10 @@ class _Run:
             and "forward" in kinds
             and work.is_needed(SpanTask("backward", len(store.spans) - 1), None, plan.job.memo)
         )
+        self._has_points = "forward" in kinds and _has_points_to_follow(plan)
+        self._bookmark = Bookmark()
         self.seconds: dict[SpanTask, tuple[float, float]] = {}
+        self.audits: list[Audit] = []
 
     def complete(self) -> None:
         with (
@@ -118,7 +137,8 @@ class _Run:
             TaskGroup(executor, ends_at_error=True) as group,  # type: ignore[arg-type]
         ):
             self._jobs = executor.jobs if executor else 1
-            waiting = list_tasks(self._work.recording.order, self._kinds, self._jobs)
+            kinds = self._kinds + ["tracks"] * self._has_points  # readers do not wait for these
+            waiting = list_tasks(self._work.recording.order, kinds, self._jobs)
             ready: list[SpanTask] = []
             running: dict[Future, SpanTask] = {}
             rank = {task: k for k, task in enumerate(waiting)}
@@ -138,7 +158,9 @@ class _Run:
                 busy = min(self._jobs, len(running) + len(ready))
                 while ready and len(running) < self._jobs:
                     task = ready.pop()
-                    arguments = task, self._select_labels(task), self._count_threads(task, busy)
+                    bookmark = self._bookmark if task.kind == "tracks" else None
+                    threads = self._count_threads(task, busy)
+                    arguments = task, self._select_labels(task), bookmark, threads
                     if executor is None:
                         self._finish(task, self._work.run(*arguments))
                         break
@@ -177,9 +199,12 @@ class _Run:
     def _select_labels(self, task: SpanTask) -> dict | None:
         return self._work.recording.select_labels(task.span, self._job.labels)
 
-    def _finish(self, task: SpanTask, seconds: tuple[float, float]) -> None:
+    def _finish(self, task: SpanTask, outcome: Outcome) -> None:
         self._done.add(task)
-        self.seconds[task] = seconds
+        self.seconds[task] = outcome.seconds
+        if outcome.audit and outcome.bookmark:
+            self.audits.append(outcome.audit)
+            self._bookmark = outcome.bookmark
 
     def _publish(self) -> None:
         """Let readers see the leading spans whose tasks are all done."""

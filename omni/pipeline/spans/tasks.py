@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
+import numpy as np
+
 from omni.correspondences.scene.analysis import summarize_span
 from omni.pipeline.job import Labels
 from omni.pipeline.motion.correspondences import complete_last_span, locate_long_tracks
@@ -13,6 +15,7 @@ from omni.pipeline.outputs.span_quality import assess_last_span, read_span_quali
 from omni.pipeline.plan import Plan
 from omni.pipeline.run import Run
 from omni.pipeline.scheduler import schedule
+from omni.pipeline.spans.bookmark import Bookmark
 from omni.pipeline.spans.job import Recording
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.preprocess.windows import plan_windows
@@ -23,8 +26,10 @@ from omni.storage.lock import borrow_lock
 from omni.storage.publishing import join_spans, pack_store
 from omni.storage.stage import APPEARANCE, EFFORT, LABELS, SEAM, list_preprocessing
 from omni.storage.store import Store
+from omni.tracking.grid import choose_grid_stride
+from omni.tracking.predictor import Audit
 
-__all__ = ["PREPROCESSING", "SPAN_STAGES", "SpanTask", "Work", "list_tasks"]
+__all__ = ["PREPROCESSING", "SPAN_STAGES", "Outcome", "SpanTask", "Work", "list_tasks"]
 
 SPAN_STAGES = [stage for stage in list_preprocessing() if stage is not LABELS]
 """The stages that each span has in its own store."""
@@ -42,7 +47,15 @@ class SpanTask(NamedTuple):
     @property
     def is_serial(self) -> bool:
         """Whether the same task of the next span has to wait for it."""
-        return self.kind in ("objects", "forward")
+        return self.kind in ("objects", "forward", "tracks")
+
+
+class Outcome(NamedTuple):
+    """The wall and CPU `seconds` of a task, and any tracks in its span with their `bookmark`."""
+
+    seconds: tuple[float, float]
+    audit: Audit | None
+    bookmark: Bookmark | None
 
 
 def list_tasks(
@@ -57,6 +70,7 @@ def list_tasks(
     """
     tasks = {}
     for rank, k in enumerate(order):
+        following = min(k + 1, len(order) - 1)
         needs = {
             "flow": [("objects", earlier) for earlier in order[: max(0, rank - jobs)][-1:]],
             "objects": [("flow", k), *(("objects", earlier) for earlier in order[:rank][-1:])],
@@ -65,6 +79,11 @@ def list_tasks(
             "backward": [("forward", k)],
             "fit": [("backward", k), ("backward", k - 1)],
             "quality": [("backward", k), ("backward", k - 1)],
+            "tracks": [
+                ("backward", k),
+                ("backward", following),
+                ("tracks", k - 1),
+            ],
         }
         for kind in kinds:
             tasks[SpanTask(kind, k)] = [SpanTask(*need) for need in needs[kind] if need[1] >= 0]
@@ -81,6 +100,7 @@ class Work:
         video: The manifest's entry `video` of all frames.
         lock: The owner of the lock on the run; see `borrow_lock`.
         logs_images: Whether TensorBoard gets images of the field.
+        queries: (N, 3) points that the tasks `tracks` follow, or None for the default grid.
     """
 
     recording: Recording
@@ -88,6 +108,7 @@ class Work:
     video: dict[str, Any]
     lock: dict | None
     logs_images: bool
+    queries: np.ndarray | None
 
     def is_needed(self, task: SpanTask, labels: Labels | None, memo: LockedMemo) -> bool:
         """Return whether a task, whose inputs are complete, has anything to do."""
@@ -96,6 +117,8 @@ class Work:
             plan = self._plan(task, labels, memo)
             is_unpacked = task.kind == "objects" and any(plan.job.store.folder.glob("*.npy"))
             return is_unpacked or any(step.is_changed for step in plan.steps.values())
+        if task.kind == "tracks":
+            return True
         store = self.open_video(task.span)
         if task.kind == "quality":
             return read_span_quality(self._open_run(task.span)) is None
@@ -107,8 +130,11 @@ class Work:
         forward, others = tracks.split_passes(-1)
         return bool(tracks.list_missing(forward if task.kind == "forward" else others))
 
-    def run(self, task: SpanTask, labels: Labels | None, threads: int) -> tuple[float, float]:
-        """Complete a task with some threads, or all for 0, and return its wall and CPU seconds."""
+    def run(
+        self, task: SpanTask, labels: Labels | None, bookmark: Bookmark | None, threads: int
+    ) -> Outcome:
+        """Complete a task with some threads, or all for 0. Only `tracks` takes a bookmark."""
+        audit = None
         started = time.monotonic(), time.process_time()
         config = self.recording.config
         with (
@@ -119,6 +145,8 @@ class Work:
         ):
             if task.kind in PREPROCESSING:
                 self._preprocess(task, labels)
+            elif bookmark is not None:
+                audit = self._track(task.span, bookmark)
             elif task.kind == "quality":
                 assess_last_span(self._open_run(task.span))
             elif task.kind == "fit":
@@ -132,7 +160,8 @@ class Work:
                     self.open_video(task.span), config, device, task.kind == "forward"
                 )
         gc.collect()  # frees the arrays of the task before those of the next are made
-        return round(time.monotonic() - started[0], 2), round(time.process_time() - started[1], 2)
+        wall, cpu = time.monotonic() - started[0], time.process_time() - started[1]
+        return Outcome((round(wall, 2), round(cpu, 2)), audit, bookmark)
 
     def open_video(self, index: int) -> Store:
         """Return the video that ends with a span. No task can thus depend on a later one."""
@@ -143,6 +172,18 @@ class Work:
         run = Run(self.recording.folder, self.recording.config, video=video)
         run.store = self.open_video(index)
         return run
+
+    def _track(self, index: int, bookmark: Bookmark) -> Audit:
+        """Track the queries of the first span through a span, to which the next has added."""
+        spans = self.recording.spans
+        run = self._open_run(min(index + 1, len(spans) - 1)).without_fit()
+        queries = self.queries
+        if queries is None:  # a wrong guess only costs time
+            region, output = run.store.region, run.config.output
+            stride = choose_grid_stride(output, region.extent, spans[-1].stop)
+            queries = region.grid_queries(output.frame, stride)
+        with bookmark.advance(run, spans[index].stop) as (predictor, times):
+            return predictor.audit(queries[queries[:, 0] <= spans[0][-1]], times=times)
 
     def _plan(self, task: SpanTask, labels: Labels | None, memo: LockedMemo | None = None) -> Plan:
         known = SPAN_STAGES[: SPAN_STAGES.index(PREPROCESSING[task.kind]) + 1]

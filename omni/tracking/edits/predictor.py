@@ -118,9 +118,20 @@ class CorrectedPredictor:
         frames = np.arange(float(self._sparse.store.num_frames))
         return list(self.corrections.solve_pins(frames, self._solver, query_points).values())
 
-    def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:
-        """Call `TrackPredictor.audit`, whose tracks are not corrected."""
-        audit = self._sparse.audit(query_points, progress)
+    def audit(
+        self, queries: np.ndarray, progress: Progress = no_progress, known: Audit | None = None
+    ) -> Audit:
+        """Call `TrackPredictor.audit` for the queries (N, 3) that are not `known`."""
+        listed = known.tracks.query_points.tolist() if known else ()
+        rows = {tuple(query): k for k, query in enumerate(listed)}
+        index = np.array([rows.get(tuple(query), -1) for query in queries.tolist()], int)
+        audit = self._sparse.audit(queries[index < 0], progress)
+        if known is not None:
+            reused = index[index >= 0]
+            progress(len(reused))
+            order = np.argsort(index >= 0, kind="stable").argsort()
+            tracks = Tracks.concatenate([audit.tracks, known.tracks.subset(reused)]).subset(order)
+            audit = Audit(tracks, np.r_[audit.mismatched, known.mismatched[reused]][order])
         self._keep_edited(audit.tracks)
         return audit
 

@@ -58,6 +58,11 @@ class Pursuits(ArrayRecord):
         """Indices of the queries on small objects."""
         return np.flatnonzero(self.forward)  # None counts as zero
 
+    def forget(self, start: int) -> None:
+        """Drop the sightings before a frame, which no later request will ask for."""
+        for pursuit in (*self.forward[self.rows], *self.backward[self.rows]):
+            pursuit.sightings = {t: seen for t, seen in pursuit.sightings.items() if t >= start}
+
 
 class _Visit(NamedTuple):
     """A frame that a pursuit has yet to examine.

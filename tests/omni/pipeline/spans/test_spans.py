@@ -15,6 +15,7 @@ import omni
 from omni.errors import OmniError
 from omni.io.video.source import open_video
 from omni.pipeline import preprocess_video
+from omni.pipeline.outputs.preview_files import renew_previews
 from omni.pipeline.spans.restoring import measure_folder
 from omni.pipeline.spans.tasks import SpanTask, Work
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -22,6 +23,7 @@ from omni.preprocess.windows import plan_windows
 from omni.storage.codec import decode_flow, list_filling_pairs
 from omni.storage.store import Store
 from omni.tracking.edits.edit import Edit
+from omni.tracking.predictor import TrackPredictor
 from omni.viewer.app import Application
 
 
@@ -53,7 +55,8 @@ def tasks(monkeypatch):
         if task in started:
             started.clear()
             raise KeyboardInterrupt
-        started.append(task)
+        if task.kind != "tracks":  # these store nothing, so every command starts them again
+            started.append(task)
         return run(work, task, *arguments)
 
     monkeypatch.setattr(Work, "run", record)
@@ -273,6 +276,31 @@ def test_points_that_are_hidden_at_the_end_of_a_span_return(tmp_path):
     tracks = process(frames, tmp_path, "flow.key_frame_motion=0").tracks(QUERIES[:1])
     assert not tracks.visible[0, 24] and tracks.visible[0, 27:].all()
     assert measure_errors(tracks)[0, 27:].max() < 0.5
+
+
+@pytest.mark.parametrize("queries", [QUERIES[:2], None], ids=["points", "grid"])
+def test_no_point_of_the_first_span_is_left_for_the_end(copied, queries, monkeypatch):
+    calls = []
+    audit = TrackPredictor.audit
+    monkeypatch.setattr(TrackPredictor, "audit", lambda *a, **k: calls.append(a) or audit(*a, **k))
+    run = process(copied.parent / "clip.npy", copied, queries=queries, overwrite=True)
+    assert len(calls) == len(SPANS) + 1 and len(calls[-1][1]) == 0
+    stored = omni.Tracks.load(copied / "chains.npz")
+    at_once = run.predictor.uncorrected.tracks(stored.query_points)
+    np.testing.assert_allclose(stored.tracks, at_once.tracks, atol=1e-3)
+    np.testing.assert_array_equal(stored.visible, at_once.visible)
+
+
+def test_previews_are_joined_from_their_spans(copied, tmp_path, monkeypatch):
+    run = omni.load(copied)
+    renew_previews(run)
+    plate, joined = (open_video(copied / name) for name in ("plate.mp4", "overlay.mp4"))
+    np.testing.assert_allclose(np.diff(plate.timeline.seconds), 1 / plate.timeline.fps, atol=1e-4)
+    assert np.abs(np.array([*plate], float) - make_frames()).mean((1, 2, 3)).max() < 6
+    frames = np.array([*joined], float)
+    monkeypatch.setattr("omni.pipeline.outputs.previews._split", lambda _: [range(COUNT)])
+    renew_previews(run)
+    assert np.abs(frames - [*open_video(copied / "overlay.mp4")]).mean((1, 2, 3)).max() < 3
 
 
 def test_the_summary_and_the_estimate_cover_all_frames(video, tmp_path, caplog):

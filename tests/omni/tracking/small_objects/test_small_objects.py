@@ -110,6 +110,15 @@ def test_a_track_depends_neither_on_other_queries_nor_on_the_times(run, times):
         np.testing.assert_array_equal(alone.visible[0], together.visible[row, times])
 
 
+def test_markers_are_followed_from_span_to_span(run, tmp_path):
+    queries, paths = query(0, "slow", "late", "thrown")
+    options = {"config": "cpu", "overrides": [*SETTINGS, "data.span=8"], "previews": False}
+    long = omni.track(run.video.path, tmp_path, queries=queries, **options)
+    assert "tracks 2" in long.report["stages"]["spans"]["tasks"]
+    tracks = omni.Tracks.load(tmp_path / "chains.npz")
+    assert tracks.visible.all() and length(tracks.tracks - paths).max() < 0.6
+
+
 def test_dense_tracks_follow_markers_and_leave_the_ground_behind(run):
     queries, paths = query(0, "slow", "thrown")
     tracks = track_pixels(run, np.r_[queries + (0, 0, 2), queries + (0, 7, 0)])
