@@ -41,9 +41,9 @@ import devices
 
 STAGES = {
     "descriptors": (descriptors, "_write_descriptors"),
-    "flow": (flow, "_write_flow"),
-    "consistency": (consistency, "_write_consistency"),
-    "chaining": (consistency, "_write_chained"),
+    "flow": (flow, "write_flow"),
+    "consistency": (consistency, "write_consistency"),
+    "chaining": (consistency, "write_chained"),
     "surfaces": (objects, "write_surface_labels"),
     "segmentation": (objects, "write_object_labels"),
     "appearance": (appearance, "_write_appearance"),

@@ -61,7 +61,7 @@ def make_painter(store, *layers, fields=(), **options):
     if fields:
         spans = [range(7), range(4, 10)][: len(fields)]
         field = MotionField(store, spans, fields.__getitem__, run.device)
-        run.fitted = SimpleNamespace(field=field)
+        run.fitted = SimpleNamespace(field=field, finished=True, key="fit")
     return Painter(run, layers, **options)
 
 
