@@ -32,7 +32,7 @@ def write_pan(write_store, folder, count, speed):
 def square(write_store, tmp_path_factory):
     """The tracks of 16 frames in three segments. The square hides a point for five frames."""
     files = compute(write_store(tmp_path_factory.mktemp("square"), *make_video(16)))
-    assert [segment.direction for segment in files.plan] == [1, 1, 1, -1, -1]
+    assert [segment.direction for segment in files.segments.values()] == [1, 1, 1, -1, -1]
     return files
 
 
@@ -71,9 +71,9 @@ def test_tracks_start_only_where_the_view_reveals_something(write_store, tmp_pat
 def test_the_tracks_that_have_been_gone_for_longest_make_room(write_store, tmp_path):
     store = write_pan(write_store, tmp_path, 40, 6)
     files = compute(store, "sampling.tracker=chains", "sampling.num_tracks=60")
-    first, last = (files.files.read(k).tracks for k in (0, len(files.plan) // 2))
+    first, last = (files.files.read(k).tracks for k in (0, len(files.segments) // 2))
     assert not np.isin(first.ids, last.ids).any() and last.is_confident.sum() > 20
-    assert np.isin(last.ids, files.files.read(len(files.plan) // 2 - 1).tracks.ids).sum() == 60
+    assert np.isin(last.ids, files.files.read(len(files.segments) // 2 - 1).tracks.ids).sum() == 60
 
 
 def test_every_track_is_certain_at_its_seed_and_nowhere_else(square):
@@ -135,6 +135,8 @@ def test_each_window_is_reconstructed_once_and_threads_change_nothing(
     monkeypatch.setattr("omni.runtime.threads.available_memory", lambda: 2**40)
     for threads in (1, 3):
         files = compute(write_store(tmp_path / str(threads), *make_video(16)), f"threads={threads}")
-        results.append([files.files.read(segment.index).to_arrays() for segment in files.plan])
+        results.append(
+            [files.files.read(segment.index).to_arrays() for segment in files.segments.values()]
+        )
         assert len(calls) == 3 * len(results)
     np.testing.assert_equal(*results)

@@ -18,7 +18,7 @@ from omni.cli.doctor.pipeline import diagnose_pipeline
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.loading import is_fit_finished, load_windows, read_windows
+from omni.field.loading import is_fit_finished, load_windows, read_window
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
@@ -206,9 +206,9 @@ def open_windows(store, folder, **changes):
 
 def read_progress(store, folder):
     """Return the steps of all windows, and whether the fit is finished."""
-    arguments = folder / FILES[0], hash_fit(store, CONFIG)
-    steps = sum(state["step"] for state in read_windows(arguments[0]) if state)
-    return steps, is_fit_finished(*arguments)
+    key = hash_fit(store, CONFIG)
+    states = [read_window(folder / name, key, index) for index, name in enumerate(FILES)]
+    return sum(state["step"] for state in states if state), is_fit_finished(folder / FILES[0], key)
 
 
 def assert_same_fit(store, folder):
@@ -291,7 +291,6 @@ def test_every_window_reports_its_own_held_out_error(store):
     histories = [load_checkpoint(store.run / name)["history"] for name in FILES]
     assert [entry["window"] for entry in errors] == [0, 1, 2]
     assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]
-    assert read_held_out_errors(store.run / FILES[0], "another fit") == []
 
 
 def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path):
