@@ -162,6 +162,7 @@ class ColorCheck:
         queries = self._describe_queries(query_frames, query_xy)
         query_colors = queries.patch[:, 0].contiguous()
         pending: list[_Suspects] = []
+        num_pending = 0
         for column, t in enumerate(frames.tolist()):
             frame = self._load(t)
             mean, deviation, frame_noise = self._describe_frame(t)
@@ -176,10 +177,11 @@ class ColorCheck:
             pending.append(
                 _Suspects(rows, torch.full_like(rows, column), seen, noise[rows], *exposure)
             )
-            if sum(map(len, pending)) >= BATCH_SUSPECTS or column == len(frames) - 1:
+            num_pending += len(rows)
+            if num_pending >= BATCH_SUSPECTS or column == len(frames) - 1:
                 found = _confirm(_Suspects.concatenate(pending), queries, is_assumed)
                 contradicted[found.row, found.column] = True
-                pending.clear()
+                pending, num_pending = [], 0
         return contradicted
 
     def _describe_queries(self, frames: Tensor, xy: Tensor) -> _Queries:

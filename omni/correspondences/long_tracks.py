@@ -16,6 +16,7 @@ from omni.correspondences.sources import SOURCES
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
+from omni.geometry.subsampling import as_slice
 
 __all__ = [
     "MAX_TRACKED_CONFIDENCE",
@@ -76,18 +77,21 @@ class LongTracks(ArrayRecord):
         joined = template.subset(slice(0))
         for name, values in vars(joined).items():
             if name != "ids":
-                table = values.new_zeros(len(ids), num_frames, *values.shape[2:])
+                table = np.zeros((len(ids), num_frames, *values.shape[2:]), values.numpy().dtype)
                 for tracks, columns in parts:
-                    rows = torch.searchsorted(ids, tracks.ids)[:, None]
-                    table[rows, torch.from_numpy(columns)] = getattr(tracks, name)
-                setattr(joined, name, table)
+                    rows = torch.searchsorted(ids, tracks.ids).numpy()
+                    own = as_slice(columns)
+                    cells = rows if isinstance(own, slice) else rows[:, None], own
+                    table[cells] = getattr(tracks, name).numpy()
+                setattr(joined, name, torch.from_numpy(table))
         joined.ids = ids
 
         missing = joined.sigma == 0  # every position of a part has a positive sigma
-        before, after = find_known_neighbors(~missing.numpy())
-        nearest = torch.arange(len(ids))[:, None], np.where(before < 0, after, before)
-        joined.xy = joined.xy[nearest]
-        joined.link_variance = joined.link_variance[nearest]
+        partial = missing.any(1).nonzero()[:, 0]
+        before, after = find_known_neighbors(~missing[partial].numpy())
+        nearest = partial[:, None], np.where(before < 0, after, before)
+        joined.xy[partial] = joined.xy[nearest]
+        joined.link_variance[partial] = joined.link_variance[nearest]
         joined.sigma[missing] = UNKNOWN_SIGMA_PX
         return joined
 

@@ -29,6 +29,7 @@ from omni.correspondences.segments import (
     plan_segments,
     track_segment,
 )
+from omni.geometry.subsampling import as_slice
 from omni.io.tracks.api import Tracks
 from omni.pipeline.motion.matches import load_matches
 from omni.pipeline.motion.workers import estimate_window_memory, run_windows
@@ -307,5 +308,5 @@ def assemble_files(
             continue
         _, own, columns = np.intersect1d(spans[index], frames, return_indices=True)
         if len(own):
-            parts.append((read(index).select_frames(own), columns))
+            parts.append((read(index).select_frames(as_slice(own)), columns))
     return LongTracks.assemble(parts, len(frames)) if parts else None

@@ -98,7 +98,8 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
     entries[::3] = 1
     for t in np.unique(starts).tolist():
         seen = np.flatnonzero(confidence[:, t] > 0.5)
-        _, one_per_cell = np.unique(xy[seen, t] // NEIGHBOR_SPACING_PX, axis=0, return_index=True)
+        cells = np.floor(xy[seen, t] / NEIGHBOR_SPACING_PX).astype(np.int64)
+        _, one_per_cell = np.unique((cells[:, 0] << 32) + cells[:, 1], return_index=True)
         candidates = seen[one_per_cell]
         if len(candidates) <= NUM_NEIGHBORS:
             continue
