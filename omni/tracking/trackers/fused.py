@@ -382,8 +382,8 @@ def _load_interpolator(
     frames = slice(span.start, span.stop)
 
     if fields is None:
-        images = store.frames[frames]
-        video = torch.tensor(images, device=device)
+        images = np.require(store.frames[frames], requirements="WE")  # copies only a mapped file
+        video = torch.from_numpy(images).to(device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
         noise = torch.tensor(list(map(estimate_noise, images)))
         is_missed = None
