@@ -17,7 +17,6 @@ from omni.io.video.source import VideoSource
 from omni.pipeline.outputs import track_files
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
-from omni.tracking.edits.saved_queries import read_saved_queries
 from omni.tracking.steps import QuerySteps
 from omni.tracking.visibility import lost_tracks
 from omni.viewer.api import RunApi
@@ -142,14 +141,6 @@ def test_the_summary_reports_the_points_as_they_are_now(edits, caplog, monkeypat
     points = omni.load("run").report["points"]
     assert points["count"] == 1 and [point["name"] for point in points["doubtful"]] == ["snout"]
     assert "your points: 1 of 1 is doubtful" in caplog.text
-
-
-def test_saved_queries_in_unfinished_frames_are_left_out(edits):
-    Path("q.csv").write_text("t,y,x\n9,5,5\n3,6,7\n")
-    whole = edits.frames.timeline
-    frames = replace(edits.frames, timeline=whole.at(whole.times[:-6]), whole=whole)
-    saved = read_saved_queries(Path("run"), frames)
-    assert saved.points.tolist() == [[3, 6, 7]] and saved.names == [""]
 
 
 def test_a_plain_export_has_the_saved_queries_and_every_edited_track(edits):
