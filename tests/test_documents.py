@@ -18,7 +18,7 @@ FILE_REFERENCE = re.compile(
     r"(?P<path>[\w./-]+\.(?:py|md|ya?ml|json|ipynb|toml|txt|safetensors))(?::(?P<name>[\w.]+))?"
 )
 RUN_FILE = re.compile(
-    r"(report|results|manifest|request|outcome|edits[-\w]*|layers)\.json|config\.yaml"
+    r"(report|results|manifest|request|outcome|edits[-\w]*|layers|quality)\.json|config\.yaml"
     r"|(checkpoint|warm)\.safetensors"
 )
 ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow", "omni.trackers"}

@@ -52,7 +52,9 @@ def release(request, monkeypatch):
     """Also stand in for a release that has changed every stage, and plans other windows."""
     if request.param == "a later one":
         monkeypatch.setattr(omni, "__version__", "99.0")
-        monkeypatch.setattr("omni.preprocess.windows.split_into_windows", lambda shot, _: [shot])
+        monkeypatch.setattr(
+            "omni.preprocess.windows.split_into_windows", lambda shot, *_, **__: [shot]
+        )
         for stage in vars(stages).values():
             if isinstance(stage, stages.Stage):
                 monkeypatch.setitem(vars(stage), "version", stage.version + 1)
@@ -60,7 +62,7 @@ def release(request, monkeypatch):
 
 def read_results():
     """Return the content of every file of the run but its caches, locks and timings."""
-    others = "store/*.npz", "lock*", "report.json"
+    others = "store/*.npz", "track_cache/*", "lock*", "report.json"
     return {
         path: path.read_bytes()
         for path in Path("run").rglob("*")
