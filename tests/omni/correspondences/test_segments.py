@@ -43,7 +43,10 @@ def test_tracks_keep_their_point_through_all_segments_even_if_it_is_hidden(squar
     queries = np.insert(2 * tracks.xy[:, frame].numpy()[:, ::-1], 0, frame, axis=1)
     truth, visible = compute_truth(queries, times)
     right = (length(tracks.xy.numpy() - truth) < 1) & tracks.is_confident.numpy()
-    end, boundaries = 15 - frame, [segment.own.start for segment in square.plan[1:3]]
+    end, boundaries = (
+        15 - frame,
+        [segment.own.start for segment in map(square.segments.get, (1, 2))],
+    )
     hidden = visible[:, end] & ~visible[:, boundaries].all(1)
     assert right[visible[:, end], end].mean() > 0.8
     assert hidden.sum() >= 5 and right[hidden, end].mean() > 0.6
