@@ -229,7 +229,7 @@ class Run:
             store = store.shorten(sum(span.stop <= len(self._video) for span in store.spans))
         if store.num_frames < store.total_frames:
             log.warning(
-                "%s is finished up to frame %g, which are %d of its %d frames: using those",
+                "%s is finished up to frame %g: using these %d of its %d frames",
                 self.folder,
                 store.timeline.numbers[-1],
                 store.num_frames,

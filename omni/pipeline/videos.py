@@ -42,6 +42,7 @@ if TYPE_CHECKING:  # The command line looks for a video before it loads PyTorch 
 __all__ = [
     "advise_on_missing_video",
     "default_folder",
+    "explain_unfinished",
     "find_other_video",
     "is_preprocessed",
     "locate_video",
@@ -278,6 +279,18 @@ def open_source_video(
         if spans := read_manifest(folder).get("spans"):
             return replace(source, frames=source.frames[: spans[-1][1] + 1])
     return source
+
+
+@contextmanager
+def explain_unfinished(folder: Path) -> Iterator[None]:
+    """Add to an `OmniError` of the block where the finished frames of a run end, if any follow."""
+    try:
+        yield
+    except OmniError as error:
+        if not is_preprocessed(folder) or (store := Store(folder)).num_frames == store.total_frames:
+            raise
+        last = store.timeline.numbers[-1]
+        raise OmniError(f"{error} ({folder} is finished only up to frame {last:g})") from None
 
 
 def open_selected_video(

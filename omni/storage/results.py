@@ -136,7 +136,7 @@ class WindowResults[Result]:
         """
         if (result := self._load(index)) is None:
             raise DamagedError(
-                f"{self._locate(index).path} is missing, damaged or out of date: run "
+                f"{self.locate(index).path} is missing, damaged or out of date: run "
                 f"`omni fit {self.folder.parent}` to compute it"
             )
         return result
@@ -149,7 +149,7 @@ class WindowResults[Result]:
         """
         require_lock(self.folder.parent)
         make_folder(self.folder)
-        self._locate(index).save({**arrays, "times": np.array(self.windows[index])})
+        self.locate(index).save({**arrays, "times": np.array(self.windows[index])})
 
     def list_missing(self, indices: Iterable[int] | None = None) -> list[int]:
         """List the windows, among all or some, that `read` would refuse."""
@@ -164,14 +164,15 @@ class WindowResults[Result]:
         """
         if self.folder.is_symlink() or self.folder.is_file():
             raise OmniError(f"{self.folder} is a link or a file instead of a folder: remove it")
-        planned = [self._locate(k).path for k in range(len(self.windows)) if k not in outdated]
+        planned = [self.locate(k).path for k in range(len(self.windows)) if k not in outdated]
         remove_others(self.folder, _WINDOW_FILES, planned)
 
-    def _locate(self, index: int) -> ArrayFile:
+    def locate(self, index: int) -> ArrayFile:
+        """Return the file of a window, which need not exist."""
         return ArrayFile(self.folder / f"{index:04d}.npz", self.keys[index])
 
     def _load(self, index: int) -> Result | None:
-        arrays = self._locate(index).load()
+        arrays = self.locate(index).load()
         with suppress(KeyError, ValueError):
             if np.array_equal(arrays["times"], self.windows[index]):
                 return self.decode(arrays)

@@ -41,6 +41,7 @@ from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.pipeline import is_preprocessed, locate_run, object_queries, open_run, protect_inputs
+from omni.pipeline.videos import explain_unfinished
 from omni.tracking import KnownTracks, NamedQueries
 
 __all__ = ["measure_points"]
@@ -88,7 +89,8 @@ def measure_points(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
     timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
-    table = _read_points(queries, source, timeline)
+    with explain_unfinished(folder):
+        table = _read_points(queries, source, timeline)
     points = table.points
     point_names = _name_points(table, folder, source)
     distances = [text.split(",") for text in options.distance]

@@ -1,10 +1,12 @@
 """Keep a long video's run within its disk budget, and compute again what that has deleted."""
 
+import atexit
 import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -20,7 +22,7 @@ from omni.runtime.files import atomic_path, remove
 from omni.runtime.files import replace as rename
 from omni.runtime.threads import as_task
 from omni.storage.layout import RunPaths
-from omni.storage.lock import wait_for_turn
+from omni.storage.lock import is_locked, wait_for_turn
 from omni.storage.packing import EVICTABLE, PAIR_STAGES, write_items
 from omni.storage.publishing import pack_store
 from omni.storage.settings import inference_device, resolve_settings
@@ -91,7 +93,7 @@ def restore(span: Path, folder: Path, stage: str, is_restored: Callable[[], bool
         if is_restored():
             return
         frames = parse_span(store.run.name)
-        log.info("computing the %s of frames %d to %d again", stage, frames[0], frames[-1])
+        log.info("restoring the %s of the span %d-%d", stage, frames[0], frames[-1])
         job = _make_job(store, folder, frames, stage)
         if stage == "frames":
             images = [job.crop_and_resize(image, job.size) for image in job.enhanced_source]
@@ -113,6 +115,15 @@ def restore(span: Path, folder: Path, stage: str, is_restored: Callable[[], bool
                         store.packed.locate(name, store.keys[name]), new.read_pair_maps(name)
                     )
     evict(folder, job.config.disk_gb)
+    _evict_at_exit(folder.absolute(), job.config.disk_gb)
+
+
+@cache
+def _evict_at_exit(folder: Path, budget_gb: float) -> None:
+    """Delete the files that this process has kept in use, unless a command is going to."""
+    atexit.register(
+        lambda: folder.is_dir() and not is_locked(folder) and evict(folder, budget_gb, 0)
+    )
 
 
 def _make_job(store: Store, folder: Path, frames: range, stage: str) -> SpanJob:

@@ -8,6 +8,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager
 from functools import partial
 
+import numpy as np
 from tqdm import tqdm
 
 from omni.pipeline.motion.correspondences import locate_long_tracks
@@ -41,7 +42,10 @@ _KINDS = {LONG_TRACKS: ("forward", "backward"), FIT: ("fit",), QUALITY: ("qualit
 """The kinds of tasks of each stage after the preprocessing."""
 
 ESTIMATE_TOLERANCE = 0.25
-"""Part of the total time by which its estimate must change to be given again."""
+"""Part of the total time or disk by which its estimate must change to be given again."""
+
+LONG_TRACK_GROWTH = 3
+"""Number of long tracks in later spans, relative to the first, which inherits none."""
 
 _QUIET_LOGGERS = "omni.pipeline.stages", "omni.pipeline.motion", "omni.preprocess", "omni.field"
 """These would repeat themselves in each span, and count its own frames."""
@@ -117,7 +121,7 @@ class _Run:
         self._kinds = kinds
         self._spans = work.recording.spans
         self._done: set[SpanTask] = set()
-        self._estimate_seconds = 0.0
+        self._estimates = 0.0, 0.0
         self._started = time.monotonic()
         store = plan.job.store
         self._adds_long_tracks = (
@@ -215,6 +219,9 @@ class _Run:
             count += 1
         if not count or (stop := self._spans[count - 1].stop) == self._bar.n:
             return
+        is_computed = any(task.span < count and task.kind != "tracks" for task in self.seconds)
+        if not is_computed:
+            self._bar.initial = self._bar.last_print_n = stop  # they tell nothing about the speed
         self._bar.update(stop - self._bar.n)
         # The spans of an earlier command stay, unless they lack long tracks that this one adds.
         if count >= len(store.spans) or self._adds_long_tracks:
@@ -231,12 +238,16 @@ class _Run:
         own = sum(wall for task, (wall, _) in self.seconds.items() if task.span == count - 1)
         remaining = own * (total - last.stop) / len(last) / self._jobs
         seconds = time.monotonic() - self._started + remaining
-        if abs(seconds - self._estimate_seconds) < ESTIMATE_TOLERANCE * seconds:
+        tracks = locate_long_tracks(job.store, job.config)
+        files = (tracks.files.locate(k).path for k in tracks.spans[count - 1])
+        size = sum(map(measure_folder, files)) * (LONG_TRACK_GROWTH if count == 1 else 1)
+        size = (size + measure_folder(job.store.spans[last].run)) * total / len(last)
+        size += (
+            sum(map(measure_folder, (job.paths.windows, job.paths.checkpoint))) * total / last.stop
+        )
+        if np.allclose(self._estimates, (seconds, size), ESTIMATE_TOLERANCE):
             return
-        self._estimate_seconds = seconds
-        paths = job.paths
-        results = sum(map(measure_folder, (paths.long_tracks, paths.windows, paths.checkpoint)))
-        size = total * (measure_folder(job.store.spans[last].run) / len(last) + results / last.stop)
+        self._estimates = seconds, size
         budget = 1e9 * job.config.disk_gb
         log.info(
             "frames up to %g are finished, and `omni view %s` shows them. All %d will take about "

@@ -355,7 +355,8 @@ def _check_edits(edits: Sequence[Edit], frames: RunFrames) -> None:
     """Raise `OmniError` if an edit is outside the video, as when copied from another run."""
     last = len(frames) - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
-        raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
+        where = "beyond the finished frames" if frames.num_unfinished else "outside the video"
+        raise OmniError(f"a correction is {where}: use frame indices 0 to {last}")
 
     points = [("the track", edit.query) for edit in edits if edit.kind not in IMAGE_KINDS]
     points += [(f"the {e.kind} at", e.target) for e in edits if e.kind in POINT_KINDS]

@@ -58,7 +58,13 @@ STEP_VARIANCE_FLOOR = 1e-3
 CONFIDENCE_FLOOR = 0.01
 """Keeps the odds that a step is wrong finite."""
 
-VERSION = 1
+EXPLAINED_SIGMAS = 3.0
+"""Multiple of its sigma within which a position is taken to lie."""
+
+PATH_SIGMA_PX = 2.0
+"""Error of the sum of the steps between two keypoints, at a 256 px short side."""
+
+VERSION = 2
 """Part of the key of a stored stretch. Raise it whenever this module computes another result."""
 
 
@@ -213,10 +219,29 @@ def join_at_pins(tracks: Tracks, region: Region) -> Stretch:
     arrays: dict[str, Any] = {
         name: array[rows, columns][None] for name, array in tracks.arrays.items()
     }
+    path = _adopt_precise_positions(path, tracks, region)
+    # The sigma is that of a keypoint's track, which the path may have left.
+    moved = length(path - arrays["tracks"][0, :-1])
+    arrays["sigma"][0, :-1] = np.hypot(arrays["sigma"][0, :-1], moved / EXPLAINED_SIGMAS)
     arrays["tracks"][0, :-1] = path
     joined = replace(tracks.subset(slice(1)), **arrays)
     hide_outside(joined, region)
     return Stretch(joined, rows == 1, np.r_[False, own_fraction[:-1] < 0.5, False])
+
+
+def _adopt_precise_positions(path: np.ndarray, tracks: Tracks, region: Region) -> np.ndarray:
+    """Average a path (n - 1, 2) with the keypoints' tracks, by the inverse of their variances.
+
+    A sum of steps keeps every jump, whereas a refined position does not depend on the way there.
+    A track counts only if its sigma explains how far it misses the other keypoint.
+    """
+    xy, sigma = tracks.tracks[:2], tracks.sigma[:2]
+    others = [0, 1], [-1, 0]
+    is_honest = length(xy[others] - xy[[1, 0], [-1, 0]]) <= EXPLAINED_SIGMAS * sigma[others]
+    path_sigma = PATH_SIGMA_PX * min(region.extent) / REFERENCE_SIDE_PX
+    weight = (is_honest[:, None] * (path_sigma / sigma[:, :-1].clip(1e-3)) ** 2)[..., None]
+    weight[:, 0] = 0  # the keypoint
+    return path + (weight * (xy[:, :-1] - path)).sum(0) / (1 + weight.sum(0))
 
 
 def _place_supporters(keypoints: np.ndarray, region: Region) -> np.ndarray:

@@ -119,7 +119,8 @@ def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis, advises: bool =
     """Return `list_lost_tracks`, and log one warning if there are any."""
     lost = _find_lost(tracks, scene)
     if rows := np.flatnonzero(lost.any(1)).tolist():
-        names = [f"#{row}" for row in rows[:MAX_NAMED_TRACKS]]
+        given = [""] * len(lost) if tracks.point_names is None else tracks.point_names.tolist()
+        names = [given[row] or f"#{row}" for row in rows[:MAX_NAMED_TRACKS]]
         log.warning(
             "%d of %d tracks (%s) are hidden or lost: their appearance contradicts the query, the "
             "flow breaks off, or they vanish right after the query%s",

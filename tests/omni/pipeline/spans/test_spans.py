@@ -147,6 +147,10 @@ def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, caplog):
         == 0
     )
     assert caplog.text.count("finished up to frame 24") == 2
+    with pytest.raises(OmniError, match="finished only up to frame 24"):
+        omni.measure(tmp_path / "run", out=tmp_path / "late.csv", queries=QUERIES[2:])
+    with pytest.raises(OmniError, match="beyond the finished frames"):
+        omni.load(tmp_path / "run").edits.add(Edit("pin", (0, 20.5, 85.5), 30, x=50, y=20))
 
 
 def test_a_later_end_computes_only_the_new_spans(video, whole, tmp_path, tasks):
@@ -189,7 +193,7 @@ def test_a_run_becomes_short_and_long_again(copied, whole):
     assert list_differences(whole, copied) == [] and not list(copied.rglob("*.npy"))
 
 
-def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path):
+def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path, monkeypatch):
     run = process(video, tmp_path / "run", "disk_gb=1e-6")
     differences = list_differences(whole, run.folder)
     assert {name.split("/")[-1].split(".")[0] for name in differences} == {
@@ -199,6 +203,12 @@ def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path):
         "seam",
     }
     assert measure_folder(run.folder) < 0.8 * measure_folder(whole)
+
+    at_exit = []
+    monkeypatch.setattr("omni.pipeline.spans.restoring.atexit.register", at_exit.append)
+    np.testing.assert_array_equal(Store.open(run.folder).frames[0], Store.open(whole).frames[0])
+    assert list_differences(whole, run.folder) != differences
+    at_exit.pop()()
     omni.track(run.folder, queries=QUERIES, overrides=["disk_gb=0"])
     assert list_differences(whole, run.folder) == differences
 

@@ -69,6 +69,19 @@ def solve(keypoints, cache=None, times=range(T)):
     return pinned, predictor.calls
 
 
+@pytest.mark.parametrize("admits_loss", [True, False])
+def test_precise_positions_stay_if_their_track_admits_its_later_loss(admits_loss):
+    """The first track is lost after frame 10. The second is off there, but ends right by luck."""
+    t = np.arange(T)
+    is_lost, is_off = t > 10, (t > 0) & (t < 10)
+    x = 10 * t + np.array([40 * is_lost, 10 * is_off])
+    tracks = make_tracks(x, np.where([is_lost, is_off], 0.5, 0.98), [(0, 0), (T - 1, 200)])
+    sigma = np.where([is_lost & admits_loss, is_off], 20, 0.3).astype(np.float32)
+    joined = join_at_pins(replace(tracks, sigma=sigma), FULL_FRAME).track
+    error = np.abs(joined.tracks[0, :, 0] - 10 * t)
+    assert (error.max() < 0.5) == admits_loss and (error <= 3 * joined.sigma[0]).all()
+
+
 def test_closure_error_is_spread_evenly_between_lost_tracks():
     """Both tracks stick to the background while the point moves at constant speed."""
     lost = np.full(T, 0.5)
