@@ -10,4 +10,5 @@ from .prechecks import check_inputs as check_inputs
 from .queries import object_queries as object_queries
 from .queries import require_label as require_label
 from .run import Run as Run
+from .videos import explain_unfinished as explain_unfinished
 from .videos import is_preprocessed as is_preprocessed

@@ -54,10 +54,10 @@ from omni.tracking.edits.reuse import locate_known_tracks
 from omni.tracking.edits.saved_queries import NamedQueries
 from omni.tracking.factory import PredictorFactory, needs_original_frames
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
+from omni.tracking.lost_tracks import warn_about_lost_tracks
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.refinement.refiner import Refiner
-from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VisibilityRules
 from omni.viz.run_preview import describe_run, render_run_html
 

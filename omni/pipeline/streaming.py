@@ -157,7 +157,7 @@ class _Reader:
         is_edited = is_due & run.corrections.is_edited(points)
         masks = is_due & ~is_edited, is_edited, ~is_due
         with bookmark.advance(run, stop) as (sparse, times):
-            methods = sparse.tracks, run.predictor.tracks, sparse.await_queries
+            methods: list[Callable] = [sparse.tracks, run.predictor.tracks, sparse.await_queries]
             parts = [
                 method(points[rows], times)
                 for method, rows in zip(methods, masks, strict=True)

@@ -9,6 +9,8 @@ through these layers, which `factory` assembles below the first:
 3. `schedule` divides it into blocks, and leads them through the windows.
 4. `dense` reduces the pixels of a frame to a lattice of queries. Other requests skip this layer.
 5. `sparse` runs the steps in chunks that fit in memory.
+
+`lost_tracks` tells the user which finished tracks are lost or doubtful.
 """
 
 import lazy_loader

@@ -40,8 +40,14 @@ from omni.io.tracks.gaps import MIN_CONFIDENCE, check_thresholds, describe_gaps,
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
-from omni.pipeline import is_preprocessed, locate_run, object_queries, open_run, protect_inputs
-from omni.pipeline.videos import explain_unfinished
+from omni.pipeline import (
+    explain_unfinished,
+    is_preprocessed,
+    locate_run,
+    object_queries,
+    open_run,
+    protect_inputs,
+)
 from omni.tracking import KnownTracks, NamedQueries
 
 __all__ = ["measure_points"]

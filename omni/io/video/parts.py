@@ -59,17 +59,17 @@ def _join(path: Path, files: Iterable[Path]) -> None:
         atomic_path(path) as temporary,
         av.open(str(temporary.absolute()), "w", "mp4", container_options=options) as output,
     ):
+        stream = None
         offset = 0
         for file in files:
             with av.open(str(file)) as part:
                 source = part.streams.video[0]
-                if not output.streams:
-                    output.add_stream_from_template(source)
+                stream = stream or output.add_stream_from_template(source)
                 for packet in part.demux(source):
                     if packet.pts is not None and packet.dts is not None:
                         packet.pts += offset
                         packet.dts += offset
-                        packet.stream = output.streams[0]
+                        packet.stream = stream
                         output.mux(packet)
                 offset += source.duration or 0
             file.unlink()

@@ -38,6 +38,7 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.report import record_stage
 from omni.storage.store import Store
 from omni.tracking.grid import Frames, Grid, select_grid
+from omni.tracking.lost_tracks import warn_about_lost_tracks
 from omni.tracking.motion_maps import (
     compute_dense_maps,
     compute_inverse_stmaps,
@@ -45,7 +46,6 @@ from omni.tracking.motion_maps import (
     compute_smart_vectors,
 )
 from omni.tracking.pixel_flow import iter_pixel_flows
-from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = [
     "export_dense",

@@ -30,7 +30,7 @@ from omni.tracking.edits.held import hash_edits, holds_edits, record_edits
 from omni.tracking.edits.log import EditLog
 from omni.tracking.factory import needs_original_frames
 from omni.tracking.grid import Grid
-from omni.tracking.visibility.lost_tracks import (
+from omni.tracking.lost_tracks import (
     judge_points,
     list_lost_tracks,
     log_points,

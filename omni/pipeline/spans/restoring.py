@@ -121,9 +121,7 @@ def restore(span: Path, folder: Path, stage: str, is_restored: Callable[[], bool
 @cache
 def _evict_at_exit(folder: Path, budget_gb: float) -> None:
     """Delete the files that this process has kept in use, unless a command is going to."""
-    atexit.register(
-        lambda: folder.is_dir() and not is_locked(folder) and evict(folder, budget_gb, 0)
-    )
+    atexit.register(lambda: is_locked(folder) or evict(folder, budget_gb, in_use=0))
 
 
 def _make_job(store: Store, folder: Path, frames: range, stage: str) -> SpanJob:

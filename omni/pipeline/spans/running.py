@@ -240,11 +240,10 @@ class _Run:
         seconds = time.monotonic() - self._started + remaining
         tracks = locate_long_tracks(job.store, job.config)
         files = (tracks.files.locate(k).path for k in tracks.spans[count - 1])
-        size = sum(map(measure_folder, files)) * (LONG_TRACK_GROWTH if count == 1 else 1)
-        size = (size + measure_folder(job.store.spans[last].run)) * total / len(last)
-        size += (
-            sum(map(measure_folder, (job.paths.windows, job.paths.checkpoint))) * total / last.stop
-        )
+        own_bytes = sum(map(measure_folder, files)) * (LONG_TRACK_GROWTH if count == 1 else 1)
+        own_bytes += measure_folder(job.store.spans[last].run)
+        fit_bytes = sum(map(measure_folder, (job.paths.windows, job.paths.checkpoint)))
+        size = total * (own_bytes / len(last) + fit_bytes / last.stop)
         if np.allclose(self._estimates, (seconds, size), ESTIMATE_TOLERANCE):
             return
         self._estimates = seconds, size

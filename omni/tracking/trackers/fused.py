@@ -382,7 +382,7 @@ def _load_interpolator(
     frames = slice(span.start, span.stop)
 
     if fields is None:
-        images = np.require(store.frames[frames], requirements="WE")  # copies only a mapped file
+        images = np.require(store.frames[frames], requirements=["W", "E"])  # copies a mapped file
         video = torch.from_numpy(images).to(device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
         noise = torch.tensor(list(map(estimate_noise, images)))

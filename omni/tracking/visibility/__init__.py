@@ -5,5 +5,4 @@ probably belongs to another surface, or *unobservable*, for example outside the 
 
 - `rules` checks the masks and the colors of the processed frames, and hides what is unobservable.
 - `details` checks refined tracks in the original frames, which show smaller details.
-- `lost_tracks` tells the user which finished tracks are lost or doubtful.
 """

@@ -15,10 +15,10 @@ from omni.apps.measure import dropped_frames
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.io.video.source import VideoSource
 from omni.pipeline.outputs import track_files
+from omni.tracking import lost_tracks
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
 from omni.tracking.steps import QuerySteps
-from omni.tracking.visibility import lost_tracks
 from omni.viewer.api import RunApi
 
 SETTINGS = """threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100

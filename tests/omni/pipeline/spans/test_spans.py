@@ -16,7 +16,7 @@ from omni.errors import OmniError
 from omni.io.video.source import open_video
 from omni.pipeline import preprocess_video
 from omni.pipeline.outputs.preview_files import renew_previews
-from omni.pipeline.spans.restoring import measure_folder
+from omni.pipeline.spans.restoring import _evict_at_exit, measure_folder
 from omni.pipeline.spans.tasks import SpanTask, Work
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.windows import plan_windows
@@ -132,7 +132,7 @@ def test_a_stopped_run_has_its_first_frames_and_goes_on(video, whole, tmp_path, 
     assert len(run.video) == run.store.num_frames == 41  # an open run stays as it is
 
 
-def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, caplog):
+def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, caplog, capsys):
     points = tmp_path / "points.csv"
     points.write_text("name,t,y,x\nearly,0,20.5,85.5\nlate,50,40.5,50.5\n")
     stop_at(tasks, ("flow", 2), video, tmp_path / "run", "data.fps=10", queries=points)
@@ -147,8 +147,8 @@ def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, caplog):
         == 0
     )
     assert caplog.text.count("finished up to frame 24") == 2
-    with pytest.raises(OmniError, match="finished only up to frame 24"):
-        omni.measure(tmp_path / "run", out=tmp_path / "late.csv", queries=QUERIES[2:])
+    assert run_cli("measure", tmp_path / "run", "--points", "30,9,9", "-o", tmp_path / "l.csv") == 2
+    assert "finished only up to frame 24" in caplog.text + capsys.readouterr().err
     with pytest.raises(OmniError, match="beyond the finished frames"):
         omni.load(tmp_path / "run").edits.add(Edit("pin", (0, 20.5, 85.5), 30, x=50, y=20))
 
@@ -205,6 +205,7 @@ def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path, mo
     assert measure_folder(run.folder) < 0.8 * measure_folder(whole)
 
     at_exit = []
+    _evict_at_exit.cache_clear()
     monkeypatch.setattr("omni.pipeline.spans.restoring.atexit.register", at_exit.append)
     np.testing.assert_array_equal(Store.open(run.folder).frames[0], Store.open(whole).frames[0])
     assert list_differences(whole, run.folder) != differences

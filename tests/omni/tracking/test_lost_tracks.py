@@ -18,7 +18,7 @@ from omni.io.tracks.api import Tracks
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.visibility.lost_tracks import judge_points, log_points, warn_about_lost_tracks
+from omni.tracking.lost_tracks import judge_points, log_points, warn_about_lost_tracks
 
 BALL = np.array([(20.5 + 14 * t, 40.5 + 3 * t) for t in range(5)])
 """Centers (x, y) of the ball in processing pixels, which are two original pixels."""
