@@ -13,6 +13,9 @@ from omni.runtime.memory import available_memory, require_memory
 
 __all__ = ["append_array", "read_arrays", "read_flag", "require_arrays", "stream_rows"]
 
+UNCHECKED_BYTES = 2**20
+"""Size of an archive that takes less time to read than to look up the available memory."""
+
 _BLOCK_BYTES = 1 << 22
 
 
@@ -59,7 +62,8 @@ def read_arrays(
             unpacked_bytes = sum(member.file_size for member in members)
             copies = 1 if may_map else 2  # arrays that may be maps are used as they are
             advice = "use a smaller file or free some memory"
-            require_memory(copies * unpacked_bytes, f"unpacking {path}", advice)
+            if unpacked_bytes > UNCHECKED_BYTES:
+                require_memory(copies * unpacked_bytes, f"unpacking {path}", advice)
         for member in members:
             name = member.filename.removesuffix(".npy")
             array = _read_array(archive, member, path if mapped else None)

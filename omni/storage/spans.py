@@ -18,19 +18,26 @@ __all__ = ["join_keys", "join_pairs", "join_stages", "name_span", "parse_span", 
 _Stages = Mapping[str, dict[str, Any]]
 """The entry `stages` of a manifest."""
 
+MAX_EXCESS = 0.15
+"""Part by which the last span may be longer than the others, and so need more memory and disk."""
+
+MIN_FRAMES = 8
+"""Length below which a rest is no span of its own, even after very short ones."""
+
 
 def plan_spans(num_frames: int, length: int) -> list[range]:
     """List the frames of each span, or nothing if the video is short enough for one store.
 
-    The first has half the `length`, so that its tracks come early. The last takes the remainder.
+    The first has half the `length`, so that its tracks come early. The last takes a short rest.
 
-    >>> plan_spans(360, 240), plan_spans(450, 240), plan_spans(481, 240)
-    ([], [range(0, 121), range(120, 450)], [range(0, 121), range(120, 361), range(360, 481)])
+    >>> plan_spans(360, 240), plan_spans(390, 240), plan_spans(450, 240)
+    ([], [range(0, 121), range(120, 390)], [range(0, 121), range(120, 361), range(360, 450)])
     """
     half = length // 2
     if num_frames <= length + half:
         return []
-    bounds = [0, *range(half, num_frames - half, length), num_frames - 1]
+    shortest = max(round(MAX_EXCESS * length), min(half, MIN_FRAMES))
+    bounds = [0, *range(half, num_frames - shortest, length), num_frames - 1]
     return [range(first, last + 1) for first, last in pairwise(bounds)]
 
 

@@ -194,6 +194,7 @@ def test_stacks_that_do_not_fit_in_memory_are_refused(tmp_path, monkeypatch):
     np.savez(tmp_path / "b.npz", video=frames)
     assert len(open_video(tmp_path / "a.tif")) == len(open_video(tmp_path / "b.npz")) == 5
     monkeypatch.setattr(memory, "available_memory", lambda: 12_000)
+    monkeypatch.setattr("omni.runtime.archives.UNCHECKED_BYTES", 0)
     for name in ("a.tif", "b.npz"):
         with pytest.raises(OmniError, match=rf"{name}.* memory"):
             open_video(tmp_path / name)

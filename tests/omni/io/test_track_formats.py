@@ -356,6 +356,7 @@ def test_a_compressed_file_needs_the_memory_of_its_arrays_once(tmp_path, monkeyp
     tracks.save(tmp_path / "small.npz", compress=True)
     size = sum(array.nbytes for array in np.load(tmp_path / "small.npz").values())
     monkeypatch.setattr("omni.runtime.memory.available_memory", lambda: 1.2 * size)
+    monkeypatch.setattr("omni.runtime.archives.UNCHECKED_BYTES", 0)
     assert len(Tracks.load(tmp_path / "small.npz").tracks) == 3000
     monkeypatch.setattr("omni.runtime.memory.available_memory", lambda: 0.9 * size)
     with pytest.raises(OmniError, match="memory"):
