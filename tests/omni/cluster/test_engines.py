@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from commands import FAST_OPTIONS, write_clip
+from long_clip import list_differences, make_frames, process
 
 from omni.batch import supervisor
 from omni.batch.planning import plan_batch
@@ -96,6 +97,14 @@ def test_one_video_on_ray_gives_the_local_tracks(ray, runs, monkeypatch):
         for name in ("tracks", "sigma"):
             np.testing.assert_array_equal(spread[name], local[name])
     assert list(Path("spread/tensorboard/window-2").glob("events.*"))
+
+
+@pytest.mark.slow
+def test_the_spans_of_a_long_video_on_ray_give_the_local_arrays(ray, tmp_path):
+    np.save(video := tmp_path / "clip.npy", make_frames())
+    local = process(video, tmp_path / "local")
+    spread = process(video, tmp_path / "spread", cluster=Cluster("ray", jobs=2, gpus_per_job=0))
+    assert list_differences(local.folder, spread.folder) == []
 
 
 @pytest.mark.parametrize("options", ["--jobs 2", "--engine ray --time 4h"])
