@@ -99,13 +99,23 @@ class ObjectTracker:
             source=np.full(shape, CUTOUT, np.uint8),
         )
 
-    def combine(self, queries: FrameQueries, whole: Selection) -> Selection:
-        """Combine the whole-frame tracks of queries on this object with the cutout's tracks."""
+    def combine(self, queries: FrameQueries, whole: Selection, relays: bool = False) -> Selection:
+        """Combine the whole-frame tracks of queries on this object with the cutout's tracks.
+
+        If it `relays`, the queries are positions of those tracks, and pass on their errors.
+        """
         times = np.arange(len(self.labels))
         in_span = (times >= self.cutout.frames[0]) & (times <= self.cutout.frames[-1])
         on_mask = self.measure_coverage(times, whole.xy) > 0
         at_border = self.measure_coverage(queries.frames, queries.xy) < 0.5
         cutout = self.track(queries)
+        if relays:
+            cells = np.arange(len(queries)), queries.frames
+            cutout.confidence *= whole.confidence[cells][:, None]
+            cutout.visibility *= whole.visibility[cells][:, None]
+            cutout.sigma = np.hypot(cutout.sigma, whole.sigma[cells][:, None])
+            in_span &= times != queries.frames[0]
+            cutout.update(cells[0], np.tile(~in_span, (len(queries), 1)), whole)  # favors neither
         return combine_tracks(whole, cutout, on_mask, at_border, in_span, self.scale)
 
 
@@ -122,9 +132,25 @@ class CutoutStep:
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Combine `tracks` in place with the tracks in the cutouts; see `combine_tracks`."""
         for tracker, rows in assign_objects(self.objects, queries.frames, queries.xy):
-            combined = tracker.combine(queries.subset(rows), tracks.subset(rows))
-            # The margin of a cutout may show a static surface, which never moves with the object.
-            tracks.update(rows, ~has_trait(tracks.source[rows], Trait.STATIONARY), combined)
+            _update(tracks, rows, tracker.combine(queries.subset(rows), tracks.subset(rows)))
+            for end in 0, -1:
+                self._relay(tracker, end, rows, tracks)
+
+    def _relay(self, tracker: ObjectTracker, end: int, rows: np.ndarray, tracks: Selection) -> None:
+        """Continue tracks from one `end` of a cutout in that of the adjacent span, if it has one."""
+        t = tracker.cutout.frames[end]
+        for other in self.objects:
+            if other.cutout.label == tracker.cutout.label and other.cutout.frames[~end] == t:
+                starts = FrameQueries(np.full(len(rows), t), tracks.xy[rows, t])
+                for _, own in assign_objects([other], starts.frames, starts.xy):
+                    combined = other.combine(starts.subset(own), tracks.subset(rows[own]), True)
+                    _update(tracks, rows[own], combined)
+                    self._relay(other, end, rows[own], tracks)
+
+
+def _update(tracks: Selection, rows: np.ndarray, combined: Selection) -> None:
+    # The margin of a cutout may show a static surface, which never moves with the object.
+    tracks.update(rows, ~has_trait(tracks.source[rows], Trait.STATIONARY), combined)
 
 
 def assign_objects(
