@@ -4,6 +4,8 @@ A preset (`configs/NAME.yaml`) or user file lists only the settings that differ 
 """
 
 from collections.abc import Collection, Sequence
+from copy import deepcopy
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -133,8 +135,12 @@ def _read_yaml(name: str) -> dict:
     if not path.is_file():
         preset_names = ", ".join(presets())
         raise OmniError(f"config {name!r} is neither a file nor a preset (presets: {preset_names})")
-    tree = parse_settings(read_text(path, MAX_YAML_BYTES), f"config {path}")
+    tree = deepcopy(_parse_once(read_text(path, MAX_YAML_BYTES), f"config {path}"))
     return {} if tree is None else tree
+
+
+_parse_once = lru_cache(8)(parse_settings)
+"""One command reads the settings of its run several times, and PyYAML is slow."""
 
 
 def _check_dependencies(config: Config) -> None:

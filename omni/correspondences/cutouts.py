@@ -137,7 +137,7 @@ class CutoutStep:
                 self._relay(tracker, end, rows, tracks)
 
     def _relay(self, tracker: ObjectTracker, end: int, rows: np.ndarray, tracks: Selection) -> None:
-        """Continue tracks from one `end` of a cutout in that of the adjacent span, if it has one."""
+        """Continue tracks from one `end` of a cutout in that of the adjacent span, if any."""
         t = tracker.cutout.frames[end]
         for other in self.objects:
             if other.cutout.label == tracker.cutout.label and other.cutout.frames[~end] == t:

@@ -117,18 +117,23 @@ class LongTracks(ArrayRecord):
 
     def is_plausible(self, num_frames: int) -> bool:
         """Return whether untrusted tracks have valid shapes and ranges."""
+
+        def is_within(values: Tensor, low: float | np.floating, high: float | np.floating) -> bool:
+            array = values.numpy()
+            return not array.size or bool(low <= array.min() and array.max() <= high)  # NaN fails
+
         shape = (*self.xy.shape[:1], num_frames)
         return bool(
             self.xy.shape == (*shape, 2)
             and self.sigma.shape == self.confidence.shape == self.source.shape == shape
             and self.link_variance.shape == self.visibility.shape == shape
             and self.ids.shape == shape[:1]
-            and (self.xy.abs() < MAX_VALUE_PX).all()
-            and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
-            and ((self.confidence >= 0) & (self.confidence <= 1)).all()
-            and ((self.visibility >= 0) & (self.visibility <= 1)).all()
-            and (self.source < len(SOURCES)).all()
-            and ((self.link_variance >= 0) & self.link_variance.isfinite()).all()
+            and is_within(self.xy, -MAX_VALUE_PX, MAX_VALUE_PX)
+            and is_within(self.sigma, np.finfo(np.float32).tiny, MAX_VALUE_PX)
+            and is_within(self.confidence, 0, 1)
+            and is_within(self.visibility, 0, 1)
+            and is_within(self.source, 0, len(SOURCES) - 1)
+            and is_within(self.link_variance, 0, np.finfo(np.float32).max)
         )
 
     def compute_weights(self, size: tuple[int, int]) -> Tensor:
