@@ -1,7 +1,7 @@
 """Compressed files of items, such as frames, and arrays that load such items when they are indexed.
 
-A file of N items starts with N + 1 little-endian 64-bit offsets. Each item is a Zstandard frame
-with a checksum.
+A file of N items starts with the offsets of their starts and stops, as (N, 2) little-endian 64-bit
+integers. Each item is a Zstandard frame with a checksum, which equal neighbors share.
 """
 
 import operator
@@ -9,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from compression import zstd
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
@@ -48,8 +49,11 @@ def write_items(path: Path, items: Sequence[np.ndarray] | np.ndarray | PairMaps)
         return zstd.compress(np.ascontiguousarray(item).data, options=_OPTIONS)
 
     with atomic_path(path) as temporary, open(temporary, "xb") as file:
-        offsets = [file.seek(8 * (len(items) + 1))]
-        offsets += [file.tell() for _ in map(file.write, map_in_order(compress, items))]
+        file.seek(16 * len(items))
+        offsets = []
+        for data, repeats in groupby(map_in_order(compress, items)):
+            start = file.tell()
+            offsets += [(start, start + file.write(data))] * sum(1 for _ in repeats)
         file.seek(0)
         file.write(np.array(offsets, "<i8").tobytes())
 
@@ -59,7 +63,7 @@ def _read_item(path: Path, index: int, shape: Sequence[int], dtype: DTypeLike) -
     size = np.dtype(dtype).itemsize * int(np.prod(shape))
     try:
         with open(path, "rb") as file:
-            file.seek(8 * index)
+            file.seek(16 * index)
             start, stop = np.frombuffer(file.read(16), "<i8").tolist()
             file.seek(start)
             data = file.read(min(max(stop - start, 0), 2 * size + 1024))
