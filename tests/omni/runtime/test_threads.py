@@ -101,7 +101,8 @@ def test_a_slow_item_does_not_idle_the_other_threads_and_few_are_taken_ahead():
 
 @pytest.mark.parametrize("outer", [1, 2, 6])
 def test_nested_tasks_share_the_cores(outer):
-    barrier, slots = threading.Barrier(3, timeout=20), threading.Semaphore(3)
+    # An outer task that ends its wait does not wait for the task to which it has lent its core.
+    barrier, slots = threading.Barrier(3, timeout=20), threading.Semaphore(3 + min(outer, 3))
 
     def inner(item):
         assert slots.acquire(blocking=False)
