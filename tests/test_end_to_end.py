@@ -57,7 +57,7 @@ def test_optimize_recovers_the_known_motion(finished):
     for name in ("overlay.mp4", "field.mp4"):
         assert len(list(open_video(finished / name))) >= 4
     report = json.loads((finished / "report.json").read_text())
-    stages = "preprocess long_tracks fit export quality visualize field_video"
+    stages = "preprocess long_tracks fit export quality visualize field_video plate"
     assert sorted(report["stages"]) == sorted(stages.split())
     held_out = report["stages"]["fit"]["held_out"]
     assert held_out[-1]["median"] < 0.5
