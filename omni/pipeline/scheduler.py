@@ -25,7 +25,9 @@ def schedule(plan: Plan) -> Iterator[Callable[[Stage], None]]:
     """
     plan.begin()
     with as_task(), open_lane(2 * len(plan.steps)) as lane, TaskGroup(lane) as group:
-        yield _Scheduler(plan, group).complete
+        scheduler = _Scheduler(plan, group)
+        yield scheduler.complete
+    vars(scheduler).clear()  # canceled tasks still refer to it, and must not keep the plan alive
 
 
 class _Scheduler:

@@ -155,7 +155,7 @@ class Application:
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
         if route == "frame":  # frames must not wait for tracking
-            api = self._open_run(folder, route == "info")
+            api = self._open_run(folder, is_page_load=False)
             check_frames_id(request.args.get("frames_id", api.frames_id), api.frames_id, False)
             return Response(api.frames.get_jpeg(int(request.args["frame"])), mimetype="image/jpeg")
         logged = warnings["request"]

@@ -94,7 +94,10 @@ def test_truncated_manifest_checkpoint_and_report_are_rebuilt(reference, tmp_pat
     for name in ("manifest.json", "checkpoint.safetensors"):
         assert f"{name} is damaged" in result.stderr
     assert have_identical_tracks(run, uninterrupted)
-    assert len(json.loads((run / "report.json").read_text())["stages"]) == 5
+    stages = (
+        json.loads((path / "report.json").read_text())["stages"] for path in (run, uninterrupted)
+    )
+    assert next(stages).keys() == next(stages).keys() - {"long_tracks"}  # which were intact
 
 
 def test_run_resumes_without_video_after_preprocessing(reference, tmp_path):

@@ -22,7 +22,7 @@ from omni.runtime.threads import count_cores, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.recipe import Stage
 from omni.storage.report import read_output_key, read_output_record
-from omni.storage.stage import DENSE, DENSE_VIDEO, FIELD_VIDEO, FIT, OVERLAY, PLATE
+from omni.storage.stage import DENSE, DENSE_VIDEO, FIELD_VIDEO, FIT, FRAMES, OVERLAY, PLATE
 from omni.tracking.edits.held import hash_edits, read_held_edits
 
 __all__ = [
@@ -38,9 +38,11 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class _Plate(OutputFile):
+    has_other_frames: bool = False
+
     def retire(self, job: Job, stage: Stage) -> None:
         """Delete it with its frames, because the viewer shows it unchecked."""
-        if not job.store.has("frames"):
+        if self.has_other_frames:
             remove(self.path)
 
 
@@ -90,10 +92,11 @@ def plan_field_video(job: Job, keys: Keys) -> Task:
 
 def plan_plate(job: Job, keys: Keys) -> Task:
     """Plan `plate.mp4`. One that the command does not write stays, because the viewer can."""
-    file = _Plate(job.paths.plate)
+    has_other_frames = job.store.keys[FRAMES.name] != keys[FRAMES.name]
+    file = _Plate(job.paths.plate, has_other_frames=has_other_frames)
     video = job.video
     if video is None or PLATE not in job.stages:
-        return Task(file, key=file.inspect(job, PLATE, "").key)
+        return Task(file, key="" if has_other_frames else file.inspect(job, PLATE, "").key)
     return Task(file, partial(previews.write_plate, job.store, video))
 
 
