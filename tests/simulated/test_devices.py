@@ -10,6 +10,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 import cv2
+import long_clip
 import numpy as np
 import pytest
 import torch
@@ -663,3 +664,14 @@ def test_doctor_explains_a_missing_gpu(monkeypatch, capsys):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert run_cli("doctor", "--gpu") == 2
     assert capsys.readouterr().err.startswith("omni: no CUDA device is available: use --device cpu")
+
+
+@pytest.mark.parametrize("command", [omni.track, omni.optimize], ids=["track", "optimize"])
+def test_the_spans_of_a_long_video_are_computed_on_cuda(command, tmp_path):
+    with simulated():
+        frames = long_clip.make_frames(41)
+        settings = "device=cuda", "sampling.num_tracks=200"
+        run = long_clip.process(frames, tmp_path, *settings, command=command)
+        assert run.device.type == "cuda" and len(run.store.spans) == 3
+    tracks = omni.Tracks.load(tmp_path / ("tracks.npz" if run.fitted else "chains.npz"))
+    assert long_clip.measure_errors(tracks).max() < 0.5

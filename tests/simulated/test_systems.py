@@ -10,9 +10,12 @@ import time
 import urllib.request
 from pathlib import Path
 
+import long_clip
+import numpy as np
 import pytest
 
 import omni
+from omni.io.video.source import open_video
 from tests.faults.kills import write_clip
 
 pytestmark = [
@@ -201,3 +204,14 @@ def test_every_export_format_overwrites_an_existing_file(system, resumed_run, tm
     system.run("-c", code, resumed_run[0], tmp_path)
     written = [path.name for path in tmp_path.iterdir()]
     assert len(written) == 18 + 2 * 8 + 1 and not [name for name in written if name[0] == "."]
+
+
+def test_a_long_run_is_extended_and_matches_linux(system, tmp_path):
+    np.save(video := tmp_path / "clip.npy", long_clip.make_frames())
+    options = ["--config=draft", *(f"--set={setting}" for setting in long_clip.SETTINGS)]
+    System().omni("track", video, "-o", tmp_path / "linux", "--frames=0-56", *options)
+    system.omni("track", video, "-o", tmp_path / "run", "--frames=0-44", *options)
+    system.omni("track", tmp_path / "run", "--frames=0-56", "--set=threads=2")
+    assert long_clip.list_differences(tmp_path / "linux", tmp_path / "run") == []
+    assert len(open_video(tmp_path / "run" / "overlay.mp4")) == long_clip.COUNT
+    assert not list((tmp_path / "run").rglob("*.npy"))

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import numpy as np
+import torch
 
 from omni.pipeline.run import Run
 from omni.tracking.original_frames import OriginalFrames
@@ -38,9 +39,11 @@ class Bookmark:
 
 
 class _Pickler(pickle.Pickler):
-    """Leaves out the frames that small objects refer to, because they end with the present run."""
+    """Leaves out the frames of small objects, which end with the present run, and the GPU."""
 
-    def persistent_id(self, obj: object) -> str | None:
+    def persistent_id(self, obj: object) -> str | np.ndarray | None:
+        if isinstance(obj, torch.Tensor) and obj.device.type != "cpu":
+            return obj.cpu().numpy()
         return "frames" if isinstance(obj, OriginalFrames) else None
 
 
@@ -49,5 +52,7 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(io.BytesIO(data))
         self._run = run
 
-    def persistent_load(self, pid: object) -> OriginalFrames:
+    def persistent_load(self, pid: object) -> OriginalFrames | torch.Tensor:
+        if isinstance(pid, np.ndarray):
+            return torch.from_numpy(pid).to(self._run.device)
         return self._run.original_frames

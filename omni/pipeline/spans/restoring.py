@@ -15,7 +15,7 @@ from omni.errors import OmniError
 from omni.io.images.tone_curve import ToneCurve
 from omni.pipeline.saved_request import read_request
 from omni.pipeline.spans.job import Recording, SpanJob
-from omni.pipeline.spans.seams import compute_pairs, write_seam
+from omni.pipeline.spans.seams import write_pairs, write_seam
 from omni.pipeline.stages.cutouts import compute_cutouts
 from omni.pipeline.videos import open_selected_video
 from omni.runtime.files import atomic_path, remove
@@ -109,11 +109,9 @@ def restore(span: Path, folder: Path, stage: str, is_restored: Callable[[], bool
             names = filter(store.keys.get, ("frames", "masks", "descriptors"))
             arrays = {name: np.asarray(store.read_array(name)) for name in names}
             meta = store.meta("frames")
-            with compute_pairs(job, arrays, meta, store.key_frames, store.pairs, []) as new:
-                for name in filter(store.keys.get, PAIR_STAGES):
-                    write_items(
-                        store.packed.locate(name, store.keys[name]), new.read_pair_maps(name)
-                    )
+            stages = filter(store.keys.get, PAIR_STAGES)
+            paths = {name: store.packed.locate(name, store.keys[name]) for name in stages}
+            write_pairs(job, paths, arrays, meta, store.key_frames, store.pairs, [])
     evict(folder, job.config.disk_gb)
     _evict_at_exit(folder.absolute(), job.config.disk_gb)
 

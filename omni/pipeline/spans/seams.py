@@ -4,10 +4,10 @@ It carries the points that are hidden there. Each pair starts from the shorter f
 """
 
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -29,7 +29,7 @@ from omni.storage.recipe import Stage
 from omni.storage.stage import SEAM
 from omni.storage.store import Store, assign_shots
 
-__all__ = ["compute_pairs", "plan_seam", "write_seam"]
+__all__ = ["plan_seam", "write_pairs", "write_seam"]
 
 
 class _Seam(StoreArray):
@@ -90,15 +90,11 @@ def write_seam(job: SpanJob, key: str) -> tuple[dict, list[Path]]:
     start = job.frames.start - shared
     video = job.recording.video.excerpt(range(start + first, start + stop))
     keys = keys[(keys >= first) & (keys < stop)] - first
-    paths = []
-    with compute_pairs(
-        replace(job, video=video), arrays, frames_meta, keys, pairs - first, known
-    ) as store:
-        for name in store.manifest["stages"].keys() & PAIR_STAGES:
-            maps = store.read_pair_maps(name)
-            paths.append(own.packed.locate(f"{SEAM.name}.{name}", key))
-            write_items(paths[-1], [maps[k] for k in range(len(known), len(maps))])
-        return meta | store.meta("evidence"), sorted(paths)
+    names = filter(own.keys.get, PAIR_STAGES)
+    paths = {name: own.packed.locate(f"{SEAM.name}.{name}", key) for name in names}
+    job = replace(job, video=video)
+    meta |= write_pairs(job, paths, arrays, frames_meta, keys, pairs - first, known)
+    return meta, sorted(paths.values())
 
 
 def _match_shots(earlier: Store, own: Store) -> tuple[list[list[int]], np.ndarray]:
@@ -125,24 +121,25 @@ def _match_shots(earlier: Store, own: Store) -> tuple[list[list[int]], np.ndarra
     return sorted(map(list, continued.items())), np.r_[before, renamed]
 
 
-@contextmanager
-def compute_pairs(
+def write_pairs(
     job: Job,
+    paths: dict[str, Path],
     arrays: dict[str, np.ndarray],
     frames_meta: dict,
     key_frames: np.ndarray,
     pairs: np.ndarray,
     known: list[tuple[Store, int, list[int]]],
-) -> Iterator[Store]:
-    """Yield a temporary store with `PAIR_STAGES` of the known pairs, and then of new ones (K, 2).
+) -> dict:
+    """Compute and pack the `PAIR_STAGES` of pairs (K, 2), and return the metadata of the evidence.
 
     Args:
         job: A job whose source has the frames.
+        paths: The file of each of these stages.
         arrays: The frames, and any masks and descriptors, by the name of their stage.
         frames_meta: Metadata of the frames.
         key_frames: Indices of the key frames.
         pairs: Frame pairs to compute.
-        known: For each pair that is copied, its store, its index there, and its frames here.
+        known: Each shorter pair that they build on: its store, its index there, its frames here.
     """
     pairs = np.array([*(pair for *_, pair in known), *pairs.tolist()])
     counted = key_frames.searchsorted(pairs)
@@ -171,4 +168,7 @@ def compute_pairs(
                     stage.mark_done(row)
                 del maps  # Windows cannot rename a mapped file
                 write(stage, bar)
-        yield store
+        for name, path in paths.items():
+            write_items(path, list(islice(store.read_pair_maps(name), len(known), None)))
+        store.adopt(store.manifest)  # unmaps the files, for the same reason
+        return store.meta("evidence")
