@@ -169,7 +169,7 @@ def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
 
 
 def test_cuda_run_gives_the_same_results_on_the_cpu(run, on_cpu):
-    assert run.device.type == "cuda" and on_cpu.store.descriptors is not None
+    assert run.device.type == "cuda" and on_cpu.store.appearance_channels
     assert_tracks_close(omni.Tracks.load(run.folder / "tracks.npz"), on_cpu.tracks(run.queries()))
 
 

@@ -157,7 +157,7 @@ def test_batch_expands_a_glob_and_keeps_only_tracks(system, clip, linux_run, tmp
     flow_run = omni.load(linux_run, device="cpu").without_fit()
     expected = flow_run.tracks(flow_run.queries()).to_bytes()
     for run in (runs / "clips-a", runs / "clips-b"):
-        assert (run / "chains.npz").read_bytes() == expected
+        assert omni.Tracks.load(run / "chains.npz").to_bytes() == expected
         assert not (run / "store").exists()
 
 
