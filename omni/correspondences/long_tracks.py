@@ -123,17 +123,19 @@ class LongTracks(ArrayRecord):
             return not array.size or bool(low <= array.min() and array.max() <= high)  # NaN fails
 
         shape = (*self.xy.shape[:1], num_frames)
+        float32 = np.finfo(np.float32)
+        largest = np.nextafter(np.float32(MAX_VALUE_PX), np.float32(0))
         return bool(
             self.xy.shape == (*shape, 2)
             and self.sigma.shape == self.confidence.shape == self.source.shape == shape
             and self.link_variance.shape == self.visibility.shape == shape
             and self.ids.shape == shape[:1]
-            and is_within(self.xy, -MAX_VALUE_PX, MAX_VALUE_PX)
-            and is_within(self.sigma, np.finfo(np.float32).tiny, MAX_VALUE_PX)
+            and is_within(self.xy, -largest, largest)
+            and is_within(self.sigma, float32.smallest_subnormal, largest)
             and is_within(self.confidence, 0, 1)
             and is_within(self.visibility, 0, 1)
             and is_within(self.source, 0, len(SOURCES) - 1)
-            and is_within(self.link_variance, 0, np.finfo(np.float32).max)
+            and is_within(self.link_variance, 0, float32.max)
         )
 
     def compute_weights(self, size: tuple[int, int]) -> Tensor:

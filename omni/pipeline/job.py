@@ -69,7 +69,7 @@ class Job:
     command: Inputs | None = None
     parent: Job | None = None
     memo: LockedMemo = field(default_factory=LockedMemo)
-    readers: dict[Stage, Callable[[], Any]] = field(default_factory=dict, init=False)
+    readers: dict[Stage, Callable[[Job, Stage], Any]] = field(default_factory=dict, init=False)
     completed: set[Stage] = field(default_factory=set, init=False)
     byproducts: dict[Stage, Any] = field(default_factory=dict, init=False)
 
@@ -79,7 +79,7 @@ class Job:
 
     def read(self, stage: Stage) -> Any:
         """Load the result of an input, such as an array, `Tracks` or the path of another file."""
-        return self.readers[stage]()
+        return self.readers[stage](self, stage)
 
     def is_ready(self, stage: Stage) -> bool:
         """Return whether the inputs of a stage are complete, as far as this job completes them."""

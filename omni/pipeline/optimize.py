@@ -179,7 +179,6 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         _report(plan)
         if run.store.spans and (excess := evict(folder, inputs.config.disk_gb, in_use=0)):
             log.warning("the results alone exceed disk_gb by %s", format_bytes(excess))
-    plan.job.readers.clear()  # their cycles would keep files mapped, which Windows cannot delete
     return (
         run if run.fitted else Run(folder, inputs.saved_config, inputs.config.device, inputs.video)
     )

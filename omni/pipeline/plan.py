@@ -7,7 +7,6 @@ list: those that only a command has are in `omni.pipeline.notices`.
 import logging
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
-from functools import partial
 from pkgutil import resolve_name
 from typing import NamedTuple
 
@@ -181,7 +180,7 @@ class Plan:
 
     def _update(self, stage: Stage) -> None:
         self.steps[stage] = self._judge(stage)
-        self.job.readers[stage] = partial(self.steps[stage].task.result.read, self.job, stage)
+        self.job.readers[stage] = self.steps[stage].task.result.read
 
     def _judge(self, stage: Stage) -> Step:
         job = self.job

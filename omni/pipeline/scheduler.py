@@ -25,9 +25,7 @@ def schedule(plan: Plan) -> Iterator[Callable[[Stage], None]]:
     """
     plan.begin()
     with as_task(), open_lane(2 * len(plan.steps)) as lane, TaskGroup(lane) as group:
-        scheduler = _Scheduler(plan, group)
-        yield scheduler.complete
-    vars(scheduler).clear()  # canceled tasks still refer to it, and must not keep the plan alive
+        yield _Scheduler(plan, group).complete
 
 
 class _Scheduler:

@@ -38,11 +38,17 @@ class PoolFuture(Future):
         self._context = copy_context()
         self._work: Callable[[], Any] | None = work
 
+    def cancel(self) -> bool:
+        """Also free the inputs of a canceled task, which may stay in the queue of its lane."""
+        if is_canceled := super().cancel():
+            self._work = None
+        return is_canceled
+
     def run(self) -> None:
         """Compute the result in this thread, unless the task is canceled."""
         work, self._work = self._work, None  # its inputs must not outlive it
         try:
-            if work and self.set_running_or_notify_cancel():
+            if self.set_running_or_notify_cancel() and work:
                 self.set_result(self._context.run(self._run_with_cores, work))
         except BaseException as error:
             if self.done():  # a stop signal has come just after the result
