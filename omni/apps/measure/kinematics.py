@@ -13,12 +13,14 @@ from typing import NamedTuple
 
 import numpy as np
 
+from omni.apps.measure.fast_motion import estimate_removed_motion, measure_noise_share
 from omni.apps.measure.filtering import check_cutoff, low_pass
 from omni.apps.measure.frequency import estimate_frequency
 from omni.apps.measure.interpolation import check_max_gap, fill_gaps
 from omni.apps.measure.plane import Plane
 from omni.apps.measure.uncertainty import (
     compute_covariance_roots,
+    estimate_noise,
     find_lowest_cutoff,
     propagate_errors,
 )
@@ -69,7 +71,8 @@ class _Motion(NamedTuple):
     Attributes:
         raw: Positions as they were tracked.
         derivatives: (3, T, 2) position, velocity and acceleration.
-        covariances: (3, T, 2, 2) covariances of their errors.
+        covariances: (3, T, 2, 2) covariances of their errors, which include the real motion that
+            the filter removes.
         cutoffs: (T,) cutoff of each position in cycles per unit of time; 0 if it is not filtered.
         interpolated: (T,) mask of the interpolated positions.
     """
@@ -201,20 +204,34 @@ def _estimate_motions(
 ) -> Iterator[_Motion]:
     """Interpolate, filter and differentiate positions (N, T, 2) with covariances (N, T, 2, 2)."""
     xy, covariances, interpolated = fill_gaps(raw, covariances, times, max_gap)
+    roots = compute_covariance_roots(covariances, np.isfinite(xy[..., 0]))
+    shares = np.array([measure_noise_share(raw[k], roots[k], times) for k in range(len(raw))])
     positions = np.empty_like(xy)
     cutoffs = np.zeros(xy.shape[:2])
-    for k, sigma in enumerate(decompose_covariance(covariances)[0]):
-        own = (
-            CUTOFF_HEADROOM * find_lowest_cutoff(xy[k], sigma, times) if cutoff is None else cutoff
-        )
+    sigmas = decompose_covariance(covariances)[0]
+    for k, sigma in enumerate(sigmas):
+        own = cutoff
+        if own is None:
+            # The search takes all jitter for noise. The less of its power is, the more must pass.
+            own = CUTOFF_HEADROOM * find_lowest_cutoff(xy[k], sigma, times) / shares[k] ** 2
         positions[k], filtered = low_pass(xy[k], times, own)
         cutoffs[k, filtered] = own
-    roots = compute_covariance_roots(covariances, np.isfinite(xy[..., 0]))
-    errors = propagate_errors(xy, roots, times, cutoffs, interpolated)
+    errors = propagate_errors(xy, roots, times, cutoffs, interpolated, shares)
     for k, position in enumerate(positions):
-        velocity = _differentiate(position, times)
-        derivatives = np.stack([position, velocity, _differentiate(velocity, times)])
+        if applied := cutoffs[k].max():
+            removed = np.where(cutoffs[k, :, None] > 0, xy[k] - position, np.nan)
+            noise = estimate_noise(raw[k], sigmas[k], times, shares[k])
+            errors[:, k] += estimate_removed_motion(
+                _stack_derivatives(removed, times), noise, times, applied
+            )
+        derivatives = _stack_derivatives(position, times)
         yield _Motion(raw[k], derivatives, errors[:, k], cutoffs[k], interpolated[k])
+
+
+def _stack_derivatives(position: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return positions (T, 2) with their velocities and accelerations, as (3, T, 2)."""
+    velocity = _differentiate(position, times)
+    return np.stack([position, velocity, _differentiate(velocity, times)])
 
 
 def _tabulate_motion(motion: _Motion, unit: str, time_unit: str) -> dict[str, np.ndarray]:

@@ -4,7 +4,7 @@ The errors along a track are modeled as a first-order autoregressive process. Sh
 frames.
 """
 
-from functools import cache
+from functools import lru_cache
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -14,7 +14,14 @@ from omni.apps.measure.filtering import frame_interval, impulse_response, low_pa
 from omni.geometry.coords import length
 from omni.geometry.covariance import standard_deviations
 
-__all__ = ["compute_covariance_roots", "find_lowest_cutoff", "propagate_errors"]
+__all__ = [
+    "compute_covariance_roots",
+    "compute_cubic_residuals",
+    "compute_removed_variance",
+    "estimate_noise",
+    "find_lowest_cutoff",
+    "propagate_errors",
+]
 
 CORRELATION_TIME_FRAMES = 6.0
 """Exponential decay time of the autocorrelation of tracking errors, from synthetic clips."""
@@ -47,6 +54,7 @@ def propagate_errors(
     times: np.ndarray,
     cutoffs: np.ndarray,
     interpolated: np.ndarray,
+    noise_shares: np.ndarray,
 ) -> np.ndarray:
     """Compute the covariances (3, N, T, 2, 2) of position, velocity and acceleration.
 
@@ -58,8 +66,10 @@ def propagate_errors(
         times: (T,) timestamps.
         cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
         interpolated: (N, T) mask of the positions that are smooth only because they were not seen.
+        noise_shares: (N,) shares of the tracks' RMS jitter that are noise, and not motion.
     """
-    jitter, jump = _measure_roughness(np.where(interpolated[..., None], np.nan, raw), roots, times)
+    seen = np.where(interpolated[..., None], np.nan, raw)
+    jitter, jump = _measure_roughness(seen, roots, times, noise_shares)
     jitter = np.maximum(jitter, interpolated)[..., None, None]
     jump = jump[..., None, None]
     intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
@@ -92,12 +102,12 @@ def _local_intervals(times: np.ndarray) -> np.ndarray:
     return np.pad(median * 2 ** (np.round(4 * np.log2(local / median)) / 4), 1, mode="edge")
 
 
-def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Return the distance (N, T) of each position from the cubic through its four neighbors.
+def compute_cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
+    """Return the offset (N, T, 2) of each position from the cubic through its four neighbors.
 
     This is the fourth divided difference, scaled to the noise gain of `CUBIC_RESIDUAL_KERNEL`.
     """
-    residuals = np.full(positions.shape[:2], np.nan)
+    residuals = np.full(positions.shape, np.nan)
     if len(times) >= len(CUBIC_RESIDUAL_KERNEL):
         windows = sliding_window_view(times, len(CUBIC_RESIDUAL_KERNEL))
         weights = 1 / (
@@ -107,7 +117,7 @@ def _cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndarray:
             weights, axis=1, keepdims=True
         )
         neighbors = sliding_window_view(positions, len(CUBIC_RESIDUAL_KERNEL), axis=1)
-        residuals[:, 2:-2] = length(np.einsum("ntck,tk->ntc", neighbors, weights))
+        residuals[:, 2:-2] = np.einsum("ntck,tk->ntc", neighbors, weights)
     return residuals
 
 
@@ -151,7 +161,7 @@ def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np
 
 
 def _measure_roughness(
-    positions: np.ndarray, roots: np.ndarray, times: np.ndarray
+    positions: np.ndarray, roots: np.ndarray, times: np.ndarray, noise_shares: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Compare the observed jitter of tracks with the jitter that their covariances predict.
 
@@ -159,10 +169,10 @@ def _measure_roughness(
     tracking failures. Residuals from a local cubic reveal both.
 
     Returns:
-        The (N, T) local RMS ratio of observed to expected residuals, 1 where unknown, and the (N,
-        T) ratio at tracking jumps, 0 elsewhere.
+        The (N, T) local RMS ratio of observed to expected residuals, times the `noise_shares` (N,)
+        and 1 where unknown, and the (N, T) ratio at tracking jumps, 0 elsewhere.
     """
-    residuals = _cubic_residuals(positions, times)
+    residuals = length(compute_cubic_residuals(positions, times))
     ratio = np.ma.masked_invalid(residuals) / length(
         standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL))
     )
@@ -171,7 +181,8 @@ def _measure_roughness(
     ratio = ratio.filled(0)
     squares = convolve1d(ratio**2, np.ones(JITTER_WINDOW_FRAMES), 1)
     count = convolve1d(known, np.ones(JITTER_WINDOW_FRAMES), 1)
-    jitter = np.where(count > 0, MIN_JITTER_RATIO + np.sqrt(squares / count.clip(1)), 1)
+    noise = noise_shares[:, None] * np.sqrt(squares / count.clip(1))
+    jitter = np.where(count > 0, MIN_JITTER_RATIO + noise, 1)
     return jitter, ratio * (ratio > JUMP_RATIO * median_ratio)
 
 
@@ -189,33 +200,48 @@ def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) ->
         The cutoff in cycles per unit of time; 0 (no filter) if the point moves too fast for any
         cutoff, or is never known for long enough.
     """
-    # Filtering spreads errors into the query frame, whose own sigma is near zero.
-    error = np.maximum(sigma, np.median(sigma[np.isfinite(raw[:, 0])]))
-    # Sigma also covers drift, which no filter removes: a smooth track has little noise to lose.
-    error = (error * _measure_jitter_ratio(raw, error, times))[:, None]
+    error = estimate_noise(raw, _raise_to_median(sigma, raw), times)[:, None]
     for candidate in CANDIDATE_CUTOFFS.tolist():
         cutoff = candidate / frame_interval(times)
         positions, filtered = low_pass(raw, times, cutoff)
         if not filtered.any():
             break
         residuals = ((raw - positions) / error)[filtered]
-        if np.mean(residuals**2) <= RESIDUAL_TOLERANCE * _compute_removed_variance(candidate):
+        if np.mean(residuals**2) <= RESIDUAL_TOLERANCE * compute_removed_variance(candidate):
             return cutoff
     return 0.0
 
 
-def _measure_jitter_ratio(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
-    """Return the RMS ratio, at most 1, of a track's jitter to what its sigma (T,) predicts."""
+def estimate_noise(
+    raw: np.ndarray, sigma: np.ndarray, times: np.ndarray, noise_share: float = 1.0
+) -> np.ndarray:
+    """Return the standard deviations (T,) of errors that would jitter as a track does.
+
+    They do not exceed sigma (T,), which also covers drift: a smooth track has little noise to lose.
+    Only the `noise_share` of the RMS jitter of the positions `raw` (T, 2) counts.
+    """
     expected = np.trace(_filter_covariance(np.eye(2)[None, None], CUBIC_RESIDUAL_KERNEL)[0, 0])
-    ratios = _cubic_residuals(raw[None], times)[0] / sigma
+    ratios = length(compute_cubic_residuals(raw[None], times)[0]) / _raise_to_median(sigma, raw)
     if np.isnan(ratios).all():
-        return 1.0
-    return float(np.sqrt(np.nanmean(ratios**2) / expected).clip(MIN_JITTER_RATIO, 1))
+        return sigma
+    ratio = noise_share * np.sqrt(np.nanmean(ratios**2) / expected)
+    return sigma * ratio.clip(MIN_JITTER_RATIO, 1)
 
 
-@cache
-def _compute_removed_variance(cutoff: float) -> float:
-    """Return what a cutoff in cycles per frame removes from tracking noise of unit variance."""
+def _raise_to_median(sigma: np.ndarray, raw: np.ndarray) -> np.ndarray:
+    """Return sigma (T,), but at least its median over the known positions (T, 2)."""
+    # Filtering spreads errors into the query frame, whose own sigma is near zero.
+    return np.maximum(sigma, np.median(sigma[np.isfinite(raw[:, 0])]))
+
+
+@lru_cache(maxsize=256)
+def compute_removed_variance(cutoff: float, order: int = 0) -> float:
+    """Return what a cutoff removes from a derivative of tracking noise of unit variance.
+
+    The unit of time is one frame, and the `order` of the position itself is 0.
+    """
     weights = -impulse_response(cutoff)
     weights[len(weights) // 2] += 1
+    for _ in range(order):
+        weights = _differentiate_kernel(weights)
     return float(_filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0])
