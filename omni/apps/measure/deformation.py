@@ -6,8 +6,9 @@ The grid has R rows and C columns. The x axis points right and the y axis points
 from dataclasses import dataclass
 from typing import Literal
 
-import cv2
 import numpy as np
+
+from omni.apps.measure.surface_windows import walk_windows
 
 __all__ = ["Strain", "StrainMeasure", "fit_gradients", "compute_strain", "window_radius"]
 
@@ -36,22 +37,22 @@ class Strain:
 
 
 def compute_strain(
-    displacement: np.ndarray, known: np.ndarray, step: float, window: float, tensor: StrainMeasure
+    displacement: np.ndarray, weights: np.ndarray, step: float, window: float, tensor: StrainMeasure
 ) -> Strain:
     """Compute strain by fitting a plane to the displacements around each grid point.
 
-    With F = I + du/dX, Green-Lagrange strain is (F'F - I) / 2 and small strain is (F + F') / 2 - I.
+    Only the point's own surface counts. With F = I + du/dX, Green-Lagrange strain is (F'F - I) / 2
+    and small strain is (F + F') / 2 - I.
 
     Args:
         displacement: (R, C, 2) displacements in pixels, with x right and y up.
-        known: (R, C) bool mask of the valid displacements.
+        weights: (R, C) their weights of at most 1, and 0 or false where they are unknown.
         step: Grid spacing in pixels.
         window: Side length of the fitting window in pixels.
         tensor: Strain measure, `green-lagrange` or `small`.
     """
     # The last two dimensions are the displacement component and the spatial axis.
-    gradient = fit_gradients(displacement, known, window_radius(window, step)) / step
-    gradient[~known] = np.nan
+    gradient = fit_gradients(displacement, weights, step, window_radius(window, step))
     gradient[..., 1] *= -1  # row indices increase downward
     deformation = gradient + np.eye(2)
     if tensor == "small":
@@ -72,47 +73,32 @@ def window_radius(window: float, step: float) -> int:
     return max(1, round(window / step / 2))
 
 
-def fit_gradients(values: np.ndarray, known: np.ndarray, radius: int) -> np.ndarray:
-    """Fit the local gradients of a vector field by least squares.
+def fit_gradients(
+    displacement: np.ndarray, weights: np.ndarray, step: float, radius: int
+) -> np.ndarray:
+    """Fit the gradient of the displacement by least squares, within each point's own surface.
 
     Args:
-        values: (R, C, 2) vector field.
-        known: (R, C) bool mask of the valid vectors.
+        displacement: (R, C, 2) displacements in pixels.
+        weights: (R, C) their weights of at most 1, and 0 or false where they are unknown.
+        step: Grid spacing in pixels.
         radius: Radius of the square fitting window in grid points.
 
     Returns:
-        (R, C, 2, 2) derivatives of each component per column and per row. They are NaN where less
-        than a quarter of the window is valid.
+        (R, C, 2, 2) derivatives of each component per pixel to the right and downward. They are NaN
+        where the point is unknown, or less than a quarter of the window is known of its surface.
     """
-    grid = np.indices(known.shape).astype(np.float64)
-    row, column = grid[0], grid[1]
-    weight = known.astype(np.float64)
-    terms = np.stack([weight, weight * column, weight * row])
-    u, v = np.moveaxis(np.where(known[..., None], values, 0).astype(np.float64), -1, 0)
-
-    def sum_window(image: np.ndarray) -> np.ndarray:
-        size = (2 * radius + 1,) * 2
-        return cv2.boxFilter(image, -1, size, normalize=False, borderType=cv2.BORDER_CONSTANT)
-
-    count, x, y = (sum_window(term) for term in terms)
-    degenerate = count < (2 * radius + 1) ** 2 / 4
-    safe_count = np.maximum(count, 1)
-    x, y = x / safe_count, y / safe_count
-
-    def sum_centered_product(first: np.ndarray, second: np.ndarray, mean: np.ndarray) -> np.ndarray:
-        return sum_window(first * second) - mean * sum_window(first)
-
-    xx = sum_centered_product(terms[1], column, x)
-    yy = sum_centered_product(terms[2], row, y)
-    xy = sum_centered_product(terms[1], row, y)
-    determinant = xx * yy - xy**2
-    degenerate |= determinant < 1e-6
-    determinant = np.where(degenerate, np.nan, determinant)
-    gradients = []
-    for component in (u, v):
-        moment_x = sum_centered_product(component, column, x)
-        moment_y = sum_centered_product(component, row, y)
-        gradients.append(
-            [yy * moment_x - xy * moment_y, xx * moment_y - xy * moment_x] / determinant
-        )
-    return np.moveaxis(np.array(gradients), (0, 1), (-2, -1))
+    count = np.zeros(weights.shape, int)
+    normal = np.zeros((*weights.shape, 3, 3))
+    moments = np.zeros((*weights.shape, 3, 2))
+    for (row, column), change, weight in walk_windows(displacement, weights, step, radius):
+        terms = np.array([column, row, 1.0])
+        weighted = weight[..., None, None] * terms[:, None]
+        count += weight > 0
+        normal += weighted * terms
+        moments += weighted * change[..., None, :]
+    # Points on a line determine no plane.
+    is_valid = (count >= (2 * radius + 1) ** 2 / 4) & (np.linalg.det(normal) > 1e-9)
+    gradient = np.full((*weights.shape, 2, 2), np.nan)
+    gradient[is_valid] = np.linalg.solve(normal[is_valid], moments[is_valid])[:, :2].mT / step
+    return gradient

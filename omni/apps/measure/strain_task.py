@@ -38,6 +38,13 @@ SUBSET_SIZE_PX = 33
 MIN_ZNCC = 0.8
 """Minimum zero-mean normalized cross-correlation of a valid match."""
 
+GOOD_MISMATCH = 0.005
+"""One minus the correlation of a subset with full weight. The variance of a position grows in
+proportion to that mismatch."""
+
+SHAPE_RADIUS = 2
+"""Radius, in grid points, of the window of tracks that gives a subset its initial shape."""
+
 
 def measure_strain(
     run: Path, out: Path, options: StrainOptions, video: Path | None, device: str | None
@@ -152,12 +159,15 @@ def compute_strain_maps(
         visible = processed.copy()
         start[processed] = tracks.tracks[:, t]
         visible[processed] = tracks.visible[:, t]
-        gradient = fit_gradients(start - points, visible, 2) / step + np.eye(2)
+        gradient = fit_gradients(start - points, visible, step, SHAPE_RADIUS) + np.eye(2)
         gradient = np.where(np.isfinite(gradient), gradient, np.eye(2)).reshape(-1, 2, 2)
         positions, zncc = matcher.find(gray_frames[t], start.reshape(-1, 2), gradient)
-        known = visible & (zncc.reshape(visible.shape) > MIN_ZNCC)
+        zncc = zncc.reshape(visible.shape)
+        known = visible & (zncc > MIN_ZNCC)
+        # A subset that reaches over the specimen's edge may still match, but poorly and biased.
+        weights = known * GOOD_MISMATCH / np.maximum(1 - zncc, GOOD_MISMATCH)
         displacement = (positions.reshape(points.shape) - points) * (1, -1)
-        strain = compute_strain(displacement, known, step, window, tensor)
+        strain = compute_strain(displacement, weights, step, window, tensor)
         u, v = np.moveaxis(np.where(known[..., None], displacement, np.nan), -1, 0)
         return {"u": u, "v": v, **vars(strain)}
 

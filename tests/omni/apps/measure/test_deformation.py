@@ -6,7 +6,7 @@ import pytest
 from scipy.ndimage import map_coordinates, spline_filter
 
 from omni.apps.measure.correlation import SubsetMatcher
-from omni.apps.measure.deformation import compute_strain
+from omni.apps.measure.deformation import compute_strain, fit_gradients
 
 SIZE = (280, 300)
 CENTER = np.array([150.0, 140.0])
@@ -90,3 +90,49 @@ def test_strain_is_unbiased_at_the_border_and_empty_where_most_of_a_subset_is_ou
     inside = ((pixels >= 0.5) & (pixels <= (88.5, 72.5))).mean(-2).prod(-1) >= 0.5
     np.testing.assert_array_equal(np.isfinite(result.largest), inside)
     assert np.nanmax(np.abs(result.largest)) < 5e-4
+
+
+def make_positions(step, count=21):
+    """Return the x (right) and y (up) of a grid (R, C), from its center."""
+    ticks = step * (np.arange(count) - count // 2.0)
+    return np.meshgrid(ticks, -ticks)
+
+
+@pytest.mark.parametrize(("step", "window"), [(2, 16), (8, 40), (20, 60)])
+@pytest.mark.parametrize("slip", [5, 60])
+@pytest.mark.parametrize("slope", [0, 0.5])
+@pytest.mark.parametrize("has_gap", [False, True])
+def test_strain_at_the_edge_is_that_of_the_specimen(step, window, slip, slope, has_gap):
+    """A stretched strip slides past a static backdrop. Subsets across its edges may be unknown."""
+    x, y = make_positions(step)
+    distance = np.abs(x - slope * y) / step
+    is_specimen = distance < 4.2
+    known = is_specimen | (distance > 5.7) | (not has_gap)
+    displacement = np.stack([-0.003 * x, slip + 0.01 * y], -1) * is_specimen[..., None]
+    strain = compute_strain(displacement, known, step, window, "small")
+    assert np.isfinite(strain.xx[2:-2][is_specimen[2:-2]]).all()
+    for values, expected in ((strain.xx, -0.003), (strain.yy, 0.01), (strain.xy, 0)):
+        assert np.nanmax(np.abs(values - expected * is_specimen)) < 1e-9
+
+
+def test_a_specimen_is_apart_from_the_backdrop_although_its_clamped_end_rests():
+    x, y = make_positions(STEP)
+    is_specimen = np.abs(x) < STEP + 1
+    displacement = np.stack([0 * x, 0.2 * (y - y.min())], -1) * is_specimen[..., None]
+    strain = compute_strain(displacement, np.ones(x.shape, bool), STEP, 40, "small")
+    np.testing.assert_allclose(strain.yy[:-4], 0.2 * is_specimen[:-4], atol=1e-9)
+    np.testing.assert_allclose(strain.xy[:-4], 0, atol=1e-9)
+
+
+def test_a_shear_band_and_scattered_gaps_do_not_divide_a_surface():
+    """The band peaks at a shear of 25%. Each gradient must be that of a plane fitted to all."""
+    x, y = make_positions(STEP)
+    rng = np.random.default_rng(0)
+    displacement = np.stack([0.3 * x, 4 * np.tanh(x / 16)], -1) + rng.normal(0, 0.02, (21, 21, 2))
+    known = rng.random(x.shape) > 0.15
+    gradient = fit_gradients(displacement, known, STEP, 2)
+    for row, column in np.argwhere(known[2:-2, 2:-2]) + 2:
+        used = known & (np.maximum(abs(x - x[row, column]), abs(y - y[row, column])) <= 2 * STEP)
+        terms = np.stack([x[used], -y[used], np.ones(used.sum())], -1)
+        expected = np.linalg.lstsq(terms, displacement[used])[0][:2].T
+        np.testing.assert_allclose(gradient[row, column], expected, atol=0.02)

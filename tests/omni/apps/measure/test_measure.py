@@ -106,6 +106,26 @@ def test_what_omni_does_not_believe_is_empty_and_named(
     assert ("--pin 0,35,55:4,Y,X" in caplog.text) == bool(message)
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_hidden_or_lost_position_is_a_gap_at_any_confidence(
+    plate_run, tmp_path, caplog, monkeypatch, is_lost
+):
+    predict = CorrectedPredictor.tracks
+
+    def hide(self, *arguments):
+        tracks = predict(self, *arguments)
+        tracks.visible[0, 5:] = False
+        tracks.lost[0, 5:] = is_lost
+        tracks.confidence[0, 5:] = 0.9
+        return tracks
+
+    monkeypatch.setattr(CorrectedPredictor, "tracks", hide)
+    columns = measure(plate_run.folder, tmp_path / "m.csv", queries=[[0, 35, 55]], names=["a"])
+    for column in ("a_x_px", "a_raw_x_px", "a_x_se_px"):
+        assert np.flatnonzero(np.isnan(columns[column])).tolist() == [5, 6, 7]
+    assert "a (0,35,55): empty in frames 1006-1008 (hidden or lost)" in caplog.text
+
+
 def test_an_object_is_measured_at_its_center(plate_run, tmp_path):
     masks = plate_run.folder.parent / "masks"
     columns = measure(plate_run.folder, tmp_path / "m.mp4", masks=masks, queries=[[0, 80, 20]])
@@ -215,6 +235,23 @@ def test_the_api_rejects_invalid_options(plate_run, tmp_path):
             compute_strain_maps(plate_run, points, reference=0, window=8)
     with pytest.raises(OmniError, match="--frequency"):
         measure(plate_run.folder, tmp_path / "m.png", queries=[[0, 9, 9]], frequency=["a"])
+
+
+@pytest.mark.slow
+def test_a_specimen_that_slides_past_its_backdrop_has_no_strain_up_to_its_edges(tmp_path):
+    noise = np.random.default_rng(0).normal(size=(2, 200, 220))
+    strip, backdrop = (np.tanh(6 * cv2.GaussianBlur(image, (0, 0), 1.8)) for image in noise)
+    frames = np.repeat(100 + 30 * backdrop[None, :160], 4, 0)
+    for t, frame in enumerate(frames):
+        frame[:, 56:164] = 130 + 90 * strip[10 * t :][:160, 56:164]
+    np.save(tmp_path / "clip.npy", frames.astype(np.uint8))
+    track(tmp_path / "clip.npy", tmp_path / "run", config="draft", previews=False)
+    maps = measure(tmp_path / "run", tmp_path / "s.npz", strain=True, step=20, window=60)
+    # The subsets of these points lie on the strip, and stay in the frame.
+    inner = np.s_[-1, 2:, 3:7]
+    np.testing.assert_allclose(maps["v"][inner], 30, atol=0.05)
+    for name in ("largest", "least"):
+        np.testing.assert_allclose(maps[name][inner], 0, atol=0.003)
 
 
 @pytest.mark.slow
