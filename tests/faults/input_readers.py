@@ -251,7 +251,8 @@ class TableReader(Reader):
         from omni.io.tracks.queries import read_queries
 
         points, names = read_queries(self.path)
-        assert np.isfinite(points).all() and names is None or len(names) == len(points)
+        assert np.isfinite(points).all()
+        assert names is None or len(names) == len(points)
 
 
 class VideoReader(Reader):

@@ -78,10 +78,11 @@ def assert_ends_at_cut(run, tracks):
 
 def assert_resumes_after_cutaway(run, tracks):
     assert run.store.shots.tolist() == [0] * 4 + [1] * 3 + [0] * 3
-    before, after = (tracks.query_points[:, 0] == t for t in (0, 9))
     assert_tracks_pan(run, tracks)
-    assert tracks.visible[before, 7:].mean() > 0.5 and tracks.visible[before, 4:7].mean() < 0.1
-    assert not after.any() or tracks.visible[after, :4].mean() > 0.5
+    assert tracks.visible[:, 7:].mean() > 0.5 and tracks.visible[:, 4:7].mean() < 0.1
+    backward = run.tracks(tracks.query_points + [9, 0, 0])
+    assert_tracks_pan(run, backward)
+    assert backward.visible[:, :4].mean() > 0.5 and backward.visible[:, 4:7].mean() < 0.1
 
 
 def assert_tracks_pan(run, tracks):
