@@ -155,16 +155,20 @@ def try_faults(suite: Suite, before: Figures, jobs: Sequence[Job]) -> Iterator[s
     differences = {fault: compare_figures(before, score_jobs(jobs, fault)) for fault in faults}
     for gate in suite.gates:
         comparison = Comparison(suite, differences[gate.fault])
-        figure = comparison.differences[comparison.locate(gate.measure, gate.method)]
+        values = []
+        for own in filter(None, [gate, gate.companion]):
+            figure = comparison.differences[comparison.locate(own.measure, own.method)]
+            values.append(format_value(own.measure, figure.after))
         name = name_gate(suite, gate)
-        print(f"With a {gate.fault}, {name} is {format_value(gate.measure, figure.after)}")
+        print(f"With a {gate.fault}, {name} is {' or '.join(values)}")
         if not comparison.fails(gate):
             yield f"{name} passes despite a {gate.fault}"
 
 
 def name_gate(suite: Suite, gate: Gate) -> str:
     """Name a gated figure in a message."""
-    return f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({suite.name})"
+    measures = f"{gate.measure} or {gate.companion.measure}" if gate.companion else gate.measure
+    return f"{measures} of {METHOD_NAMES[gate.method]} tracks ({suite.name})"
 
 
 def describe_reuse(jobs: Sequence[Job], before: Variant | None) -> Iterator[str]:

@@ -90,7 +90,7 @@ class Comparison:
     def fails(self, gate: Gate) -> bool:
         """Return whether a gated figure has lost more than its tolerance, or is undefined."""
         figure = self.differences.get(self.locate(gate.measure, gate.method))
-        if figure is None:
+        if figure is None or (gate.companion and self.fails(gate.companion)):
             return True
         loss = figure.change if gate.measure in ERRORS else -figure.change
         limit = gate.tolerance * figure.before / 100 if gate.measure in RELATIVE else gate.tolerance

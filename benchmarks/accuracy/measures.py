@@ -271,6 +271,6 @@ def _shift(tracks: Tracks, distance_px: float) -> Tracks:
 FAULTS: dict[str, Callable[[Tracks], Tracks]] = {
     "shift by 4 px": lambda tracks: _shift(tracks, 4),
     "shift by 32 px": lambda tracks: _shift(tracks, 32),
-    "tenfold sigma": lambda tracks: replace(tracks, sigma=10 * tracks.sigma),
+    "doubled sigma": lambda tracks: replace(tracks, sigma=2 * tracks.sigma),
 }
 """Ways to damage saved tracks, by which a gate proves that it can fail."""

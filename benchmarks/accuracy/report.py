@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from benchmarks.accuracy.comparison import Comparison, Difference, Key
 from benchmarks.accuracy.measures import LENGTHS, RELATIVE
@@ -61,7 +62,10 @@ def _format_cell(measure: str, figure: Difference | None) -> str:
 def _list_details(comparison: Comparison, details_all: bool) -> Iterator[list[str]]:
     """Yield a line per figure, with its interval, its worst clip and the verdict of its gate."""
     suite = comparison.suite
-    gates = {comparison.locate(gate.measure, gate.method): gate for gate in suite.gates}
+    # Each line has the verdict on its own figure.
+    limits = [replace(gate, companion=None) for gate in suite.gates]
+    limits += [gate.companion for gate in suite.gates if gate.companion]
+    gates = {comparison.locate(gate.measure, gate.method): gate for gate in limits}
     main = map(comparison.locate, [suite.measures[0], "confidently wrong", "median sigma"])
     keys = [*gates, *main, *(comparison.differences if details_all else ())]
 

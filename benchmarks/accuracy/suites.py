@@ -37,12 +37,14 @@ class Gate:
         tolerance: Largest loss: in points for a percentage, and in percent for the others.
         method: Method of `omni benchmark`.
         fault: Key of `measures.FAULTS` that makes the gate fail.
+        companion: A second figure, whose failure is also that of this gate.
     """
 
     measure: str
     tolerance: float
     method: str = "optimize"
     fault: str = "shift by 4 px"
+    companion: Gate | None = None
 
 
 @dataclass(frozen=True)
@@ -313,8 +315,14 @@ _SUITES = (
 
 
 def _gate_sigma(suite: Suite) -> Suite:
-    """Add the gate of sigma. That of the short form allows for another processor."""
-    gate = Gate("sigma loss", 25 if suite.form == "short" else 10, fault="tenfold sigma")
+    """Add the gate of sigma. That of the short form allows for another processor.
+
+    The loss is flat around its minimum, and even falls if too small a sigma is doubled, so the
+    median is limited too. But not on a table, where it is a few hundredths of a pixel and erratic.
+    """
+    median = None if suite.name in ("tabletop", "coffee", "cups") else Gate("median sigma", 50)
+    tolerance = 25 if suite.form == "short" else 10
+    gate = Gate("sigma loss", tolerance, fault="doubled sigma", companion=median)
     return replace(suite, gates=[*suite.gates, gate])
 
 

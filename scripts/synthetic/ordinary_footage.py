@@ -1,7 +1,8 @@
 """Ordinary footage in which the images show the motion, but a shortcut can discard it.
 
 Each clip has one such trait: a faint or dark surface, changing light, a jump, or a layer that is
-fixed in the image. The clips are held out, so never train or tune on them.
+fixed in the image. They are regression clips: omni was tuned on them, so they show only that a
+fault stays fixed. Never train on them.
 
 The camera looks straight at a plane, on which a scene unit is 64 pixels.
 

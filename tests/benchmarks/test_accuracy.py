@@ -11,7 +11,7 @@ import pytest
 from benchmarks.accuracy import __main__ as command
 from benchmarks.accuracy import documents, variants
 from benchmarks.accuracy.comparison import Comparison, Difference, Key, compare_figures
-from benchmarks.accuracy.measures import FAULTS, RELATIVE, Ratio
+from benchmarks.accuracy.measures import FAULTS, LENGTHS, Ratio, score_sigma
 from benchmarks.accuracy.suites import SUITES, Gate, select_suites
 from omni.errors import OmniError
 
@@ -69,15 +69,41 @@ def test_only_a_loss_beyond_the_tolerance_fails(gate, passing, failing):
 
 
 def test_the_gates_are_few_and_tight():
-    assert sum(len(suite.gates) - 1 for suite in SUITES) <= 30
+    assert sum(len(suite.gates) for suite in SUITES) <= 48
     for suite in SUITES:
-        assert "sigma loss" in [gate.measure for gate in suite.gates]
         for gate in suite.gates:
             is_noisy = suite.name == "full_length" or (suite.name, gate.measure) == ("cups", "kept")
-            assert gate.measure in RELATIVE or gate.tolerance <= (6 if is_noisy else 3)
+            if gate.measure == "sigma loss":
+                assert gate.tolerance <= (25 if suite.form == "short" else 10)
+            else:
+                assert gate.tolerance <= (20 if gate.measure in LENGTHS else 6 if is_noisy else 3)
             assert gate.measure in suite.measures
             assert gate.method in suite.methods
             assert gate.fault in FAULTS
+
+
+@pytest.mark.parametrize("name", SUITE)
+def test_the_gate_of_sigma_fails_if_it_is_doubled_but_not_if_it_is_5_percent_larger(name):
+    """The errors have heavy tails, and the suite's recorded median sigma and coverage."""
+    suite = SUITE[name]
+    (gate,) = (gate for gate in suite.gates if gate.measure == "sigma loss")
+    key = Key("", suite.modes[0], gate.method, "median sigma")
+    recorded = documents.get_figures(documents.read_record(documents.RECORD), suite)
+    coverage = recorded[key._replace(measure="within 2 sigma")]["recorded"].value
+    sigma = np.full(4000, recorded[key]["recorded"].value)
+    error = np.random.default_rng(0).lognormal(size=len(sigma))
+    error *= 2 * sigma / np.percentile(error, coverage)
+    seen = np.ones(len(sigma), bool)
+
+    def score(factor):
+        scores = score_sigma(error, factor * sigma, seen, seen, ~seen)
+        return {key._replace(measure=measure): {"a": own} for measure, own in scores.items()}
+
+    def fails(factor):
+        return Comparison(suite, compare_figures(score(1), score(factor))).fails(gate)
+
+    assert gate.fault == "doubled sigma"
+    assert fails(2) and not fails(1.05)
 
 
 def test_the_short_form_is_recorded_and_the_documents_show_the_record():

@@ -139,3 +139,8 @@ def test_a_shift_is_stated_at_256_rows_and_spares_the_queries(tmp_path):
         [100, 100],
         [108, 100],
     ]
+
+
+def test_the_fault_of_sigma_is_a_doubling(tmp_path):
+    tracks = make_tracks(write_truth(tmp_path, [[1, 1]]), 0, sigma=1.5)
+    assert FAULTS["doubled sigma"](tracks).sigma.tolist() == [[3, 3]]
