@@ -88,6 +88,7 @@ nav:
       - configuration.md # generated
       - api.md
       - conventions.md
+      - glossary.md
       - media.md
       - formats.md
       - files.md

@@ -33,6 +33,7 @@ METHOD_TITLES = {
     "mft": "`mft` baseline",
     "lk": "OpenCV's Lucas-Kanade",
 }
+_VARIANTS = "dense", "field", "track"
 _TABLE = re.compile(r"(<!-- accuracy:([\w ]+) -->\n).*?(<!-- /accuracy -->)", re.DOTALL)
 
 
@@ -136,8 +137,14 @@ def _format_summary(entries: Sequence[Entry]) -> str:
 
 
 def _format_overview(suites: Sequence[Suite], entries: Sequence[Entry]) -> str:
-    """Format the figures of whole suites, without those of their parts and of dense tracks."""
-    return _format_suites(suites, [e for e in entries if not e.part and e.method != "dense"])
+    """Format whole suites: the default tracks and the baselines, and on DAVIS also the variants."""
+    omitted = {"davis": ("dense",)}
+    shown = [
+        entry
+        for entry in entries
+        if not entry.part and entry.method not in omitted.get(entry.suite, _VARIANTS)
+    ]
+    return _format_suites(suites, shown)
 
 
 def _format_details(entries: Sequence[Entry]) -> str:
