@@ -17,12 +17,7 @@ from omni.preprocess.flow.foreground import estimate_around_changes
 from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.lighting import MovingLight, match_lighting
 from omni.preprocess.flow.outlines import OutlineMotion
-from omni.preprocess.flow.pairs import (
-    CACHED_FRAMES,
-    composition_path,
-    levels_by_block,
-    levels_by_gap,
-)
+from omni.preprocess.flow.pairs import CACHED_FRAMES, composition_path, order_pairs
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow, RaftFrame
 from omni.preprocess.flow.remote import RemoteFlow
@@ -55,13 +50,11 @@ class FlowWriter:
         jumps: Jumps of the camera, across which the flow starts from an alignment.
         background: Static pixels, whose flow is set to zero.
         light: Tells which pairs need the same light.
-        in_blocks: Whether to order the pairs for the caches of this machine. A cluster needs larger
-            levels.
         num_known: Number of leading pairs that the stage holds already.
 
     Attributes:
-        filling_levels: Indices of the other pairs, which must be written first; see `run_items`.
-        key_levels: Indices of the pairs of key frames.
+        filling_levels: Indices of the pairs that are not of two key frames, which must be written
+            first; see `run_items`.
     """
 
     def __init__(
@@ -75,7 +68,6 @@ class FlowWriter:
         jumps: Jumps,
         background: StaticBackground,
         light: MovingLight,
-        in_blocks: bool,
         num_known: int = 0,
     ):
         self._stage = stage
@@ -90,9 +82,14 @@ class FlowWriter:
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
         self._key_shots = np.where(np.isin(np.arange(len(shots)), key_frames), shots, -1)
         count = int(np.isin(pairs, key_frames).all(1).sum())
-        levels = (levels_by_block if in_blocks else levels_by_gap)(counted[num_known:count])
-        self.key_levels = [[num_known + k for k in level] for level in levels]
+        self._num_known = num_known
+        self._key_pairs = counted[num_known:count]
         self.filling_levels = [list(range(count, len(pairs)))]
+
+    def order_key_pairs(self, width: int) -> list[list[int]]:
+        """Return the indices of the other pairs that are not known; see `order_pairs`."""
+        levels = order_pairs(self._key_pairs, width)
+        return [[self._num_known + k for k in level] for level in levels]
 
     def write(
         self,
@@ -103,7 +100,7 @@ class FlowWriter:
         originals: np.ndarray | None = None,
         remote: RemoteFlow | None = None,
     ) -> None:
-        """Write the unfinished pairs of `filling_levels` or `key_levels`.
+        """Write the unfinished pairs of `filling_levels` or `order_key_pairs`.
 
         Args:
             levels: One of these.

@@ -12,8 +12,8 @@ import numpy as np
 __all__ = [
     "CACHED_FRAMES",
     "composition_path",
-    "levels_by_block",
     "levels_by_gap",
+    "order_pairs",
     "schedule_pairs",
 ]
 
@@ -22,11 +22,8 @@ GAP_GROWTH_FACTORS = {"log": 2, "sparse": 4}
 Average Jaccard.
 """
 
-BLOCK_FRAMES = 32
-"""Number of frames whose pairs with all earlier frames are computed before any later ones."""
-
-CACHED_FRAMES = 2 * BLOCK_FRAMES
-"""Number of frames whose derived data is kept: those of a block, and the earlier ones it needs."""
+CACHED_FRAMES = 64
+"""Number of frames whose derived data is kept. It suits `order_pairs` with as many pairs."""
 
 
 def schedule_pairs(
@@ -64,15 +61,24 @@ def levels_by_gap(pairs: np.ndarray) -> list[list[int]]:
     return [np.flatnonzero(gaps == gap).tolist() for gap in np.unique(gaps)]
 
 
-def levels_by_block(pairs: np.ndarray) -> list[list[int]]:
-    """Apply `levels_by_gap` to one block of frames after the other, so that caches serve all gaps.
+def order_pairs(pairs: np.ndarray, width: int) -> list[list[int]]:
+    """Group the indices of `(K, 2)` frame pairs into levels, which need only earlier levels.
 
-    >>> levels_by_block(np.array([(0, 1), (40, 41), (0, 4), (30, 34)]))
-    [[0], [2], [1], [3]]
+    Each takes the `width` earliest pairs that wait for no shorter one. Narrow levels thus finish
+    all gaps of a frame while it is cached, and wide ones take a whole gap at once.
+
+    >>> pairs = np.array([(0, 1), (1, 2), (2, 3), (3, 4), (0, 2), (1, 3), (2, 4)])
+    >>> order_pairs(pairs, 2), order_pairs(pairs, 7)
+    ([[0, 1], [4, 2], [5, 3], [6]], [[0, 1, 2, 3], [4, 5, 6]])
     """
-    blocks = pairs.max(1) // BLOCK_FRAMES
-    members = (np.flatnonzero(blocks == block) for block in np.unique(blocks))
-    return [rows[level].tolist() for rows in members for level in levels_by_gap(pairs[rows])]
+    gaps = np.ptp(pairs, axis=1)
+    waiting = np.lexsort((gaps, pairs.max(1)))
+    levels = []
+    while len(waiting):
+        ready = np.flatnonzero(gaps[waiting] == np.minimum.accumulate(gaps[waiting]))[:width]
+        levels.append(waiting[ready].tolist())
+        waiting = np.delete(waiting, ready)
+    return levels
 
 
 def composition_path(

@@ -1,9 +1,10 @@
-from itertools import pairwise
+from functools import lru_cache
+from itertools import chain, pairwise
 
 import numpy as np
 import pytest
 
-from omni.preprocess.flow.pairs import composition_path, schedule_pairs
+from omni.preprocess.flow.pairs import CACHED_FRAMES, composition_path, order_pairs, schedule_pairs
 
 
 @pytest.mark.parametrize(("kind", "gaps"), [("log", (1, 2, 4, 8, 16)), ("sparse", (1, 4, 16))])
@@ -58,3 +59,26 @@ def test_resumed_shot_is_scheduled_as_if_contiguous():
 
 def test_gaps_longer_than_the_video_are_left_out():
     assert schedule_pairs(2, "log", 32).tolist() == [[0, 1], [1, 0]]
+
+
+@pytest.mark.parametrize("width", [1, 7, 10**6])
+@pytest.mark.parametrize("kind", ["log", "sparse", "exhaustive"])
+def test_each_level_needs_only_earlier_ones(kind, width):
+    shots = np.array([0] * 9 + [1] * 6 + [0] * 20)
+    pairs = schedule_pairs(len(shots), kind, 16, shots)
+    available, done = set(map(tuple, pairs.tolist())), set()
+    levels = order_pairs(pairs, width)
+    assert sorted(chain(*levels)) == [*range(len(pairs))] and max(map(len, levels)) <= width
+    for level in levels:
+        for source, target in pairs[level].tolist():
+            path = composition_path(source, target, available, shots)
+            assert len(path) == 2 or done.issuperset(pairwise(path))
+        done.update(map(tuple, pairs[level].tolist()))
+
+
+def test_narrow_levels_load_each_frame_once_and_wide_ones_take_a_gap_each():
+    pairs, load = schedule_pairs(240, "sparse", 32), lru_cache(CACHED_FRAMES)(int)
+    for level in order_pairs(pairs, CACHED_FRAMES):
+        list(map(load, pairs[level].ravel().tolist()))
+    assert load.cache_info().misses == 240
+    assert len(order_pairs(pairs, len(pairs))) == 3
