@@ -98,7 +98,8 @@ def fit_store(folder, config):
     """Run the stages of `omni fit` on a store that was written without a video."""
     save_settings(folder, config)
     store = Store.open(folder)
-    fit_field(store, config, compute_long_tracks(store, config))
+    compute_long_tracks(store, config)
+    fit_field(store, config)
 
 
 def start_run(video, folder, preset, settings):

@@ -9,7 +9,7 @@ from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.job import Job, Labels
 from omni.pipeline.plan import Plan
-from omni.pipeline.scheduler import schedule
+from omni.pipeline.scheduler import complete_stages
 from omni.storage.recipe import Stage
 from omni.storage.stage import list_preprocessing
 from omni.storage.store import Store
@@ -58,10 +58,7 @@ def keep_only_flow(config: Config, **flow: Any) -> Config:
 
 def complete_store(plan: Plan) -> Store:
     """Carry out a plan of preprocessing, and return the validated store."""
-    plan.check()
-    with schedule(plan) as complete:
-        for stage in plan.job.stages:
-            complete(stage)
+    complete_stages(plan)
     plan.job.store.check()
     return plan.job.store
 

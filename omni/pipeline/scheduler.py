@@ -14,7 +14,15 @@ from omni.runtime.tasks import TaskGroup, raise_if_canceled, wait_for
 from omni.runtime.threads import as_task, open_lane
 from omni.storage.recipe import Stage
 
-__all__ = ["schedule"]
+__all__ = ["complete_stages", "schedule"]
+
+
+def complete_stages(plan: Plan) -> None:
+    """Check a plan, and complete all stages of its job."""
+    plan.check()
+    with schedule(plan) as complete:
+        for stage in plan.job.stages:
+            complete(stage)
 
 
 @contextmanager

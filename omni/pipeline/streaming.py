@@ -125,7 +125,7 @@ def _follow(folder: Path, queries: Queries, is_running: Callable[[], bool]) -> I
             run = load(folder)
             store = run.store
         is_whole = store.num_frames == store.total_frames
-        stops = [span.stop for span in store.spans] or [store.num_frames]
+        stops = [span.stop for span in store.list_spans()]
         for stop in stops if is_last or is_whole else stops[:-1]:
             if stop > reader.start:
                 yield isolate(reader.read)(run, stop)

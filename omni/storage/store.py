@@ -164,6 +164,15 @@ class Store:
         short.adopt(self.manifest | describe_spans([*self.spans][:count], video) | {"stages": {}})
         return short
 
+    def list_spans(self) -> list[range]:
+        """List the frames of each finished span. A short video is a single one."""
+        return [*self.spans] or [range(self.num_frames)]
+
+    def iter_beginnings(self) -> Iterator[Store]:
+        """Yield the video that ends with each of `list_spans`."""
+        yield from map(self.shorten, range(1, len(self.spans)))
+        yield self
+
     @property
     def total_frames(self) -> int:
         """Number of frames of the video, which exceeds `num_frames` until all are finished."""

@@ -48,7 +48,7 @@ from omni.storage.store import Store
 __all__ = [
     "LongTrackFiles",
     "assemble_files",
-    "complete_last_span",
+    "complete_files",
     "compute_long_tracks",
     "locate_long_tracks",
 ]
@@ -105,12 +105,11 @@ class LongTrackFiles:
                 missing.add(index)
         return sorted(missing)
 
-    def split_passes(self, span: int) -> tuple[list[int], list[int]]:
-        """List the files of a span's forward pass, which the next span needs, and the others."""
-        forward = [
-            k for k in self.spans[span] if k in self.segments and self.segments[k].direction > 0
-        ]
-        return forward, [k for k in self.spans[span] if k not in forward]
+    def split_passes(self) -> tuple[list[int], list[int]]:
+        """List the files of the last span's forward pass, which the next needs, and the others."""
+        own = self.spans[-1]
+        forward = [k for k in own if k in self.segments and self.segments[k].direction > 0]
+        return forward, [k for k in own if k not in forward]
 
     def summarize(self, store: Store) -> dict[str, list]:
         """Return the entries of the report."""
@@ -128,7 +127,7 @@ def compute_long_tracks(
 ) -> LongTrackFiles:
     """Complete the long tracks of a preprocessed video, and record the stage in the report.
 
-    The shots of a short video are tracked in parallel, on this machine or on a cluster.
+    The shots of each span are tracked in parallel, on this machine or on a cluster.
 
     Raises:
         Interrupted: A stop signal was received. The finished segments are kept.
@@ -141,32 +140,28 @@ def compute_long_tracks(
     device = choose_device(config.device)
     with lock_run(store.run), record_stage(store.run, LONG_TRACKS.name, tracks.files.key) as record:
         tracks.files.remove_other_windows(missing)
-        for count in range(1, len(store.spans) + 1):
-            complete_last_span(store.shorten(count), config, device)
-        if not store.spans:
-            segments = [tracks.segments[k] for k in missing if k in tracks.segments]
-            if shots := [list(group) for _, group in groupby(segments, lambda s: s.shot[0])]:
-                spans = [max((segment.span for segment in shot), key=len) for shot in shots]
-                task = partial(_track_shot, tracks, config, shots)
-                pending = range(len(shots))
+        for video in store.iter_beginnings():
+            own = locate_long_tracks(video, config)
+            pending = [k for k in missing if k in own.spans[-1]]
+            tracked = (k for k in pending if k in own.segments)
+            if shots := [[*g] for _, g in groupby(tracked, lambda k: tracks.segments[k].shot[0])]:
+                longest = [max((own.segments[k].span for k in shot), key=len) for shot in shots]
+                task = partial(_track_shot, own, config, shots)
                 run_windows(
-                    task, spans, pending, store, config, device, cluster, store.run, "shots"
+                    task, longest, range(len(shots)), video, config, device, cluster, "shots"
                 )
-            _fill_parts(tracks, missing[len(segments) :], store, config)
+            _fill_parts(own, [k for k in pending if k in own.fillings], video, config)
         record |= tracks.summarize(store)
     return tracks
 
 
-def complete_last_span(
-    store: Store, config: Config, device: torch.device, is_forward_only: bool = False
+def complete_files(
+    tracks: LongTrackFiles, indices: list[int], store: Store, config: Config
 ) -> None:
-    """Compute the missing long tracks of a long video's last span, given those of the others."""
-    tracks = locate_long_tracks(store, config)
-    forward, others = tracks.split_passes(-1)
-    missing = tracks.list_missing(forward if is_forward_only else forward + others)
-    if segments := [tracks.segments[k] for k in missing if k in tracks.segments]:
-        _track_shot(tracks, config, [segments], store, device, 0)
-    _fill_parts(tracks, missing[len(segments) :], store, config)
+    """Compute some files of the last span in this process, given those that they continue."""
+    if tracked := [k for k in indices if k in tracks.segments]:
+        _track_shot(tracks, config, [tracked], store, choose_device(config.device), 0)
+    _fill_parts(tracks, indices[len(tracked) :], store, config)
 
 
 def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
@@ -182,7 +177,7 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     spans: list[range] = []
     file_keys: list[str] = []
     latest: dict[int, Segment] = {}  # of the forward pass, by shot
-    for frames in store.spans or [range(store.num_frames)]:
+    for frames in store.list_spans():
         first, last = keys.searchsorted([frames[0], frames[-1]]).tolist()
         windows = [window for window in all_windows if first < window[-1] <= last]
         # Another tracker may follow a point through any occlusion.
@@ -234,13 +229,13 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
 def _track_shot(
     tracks: LongTrackFiles,
     config: Config,
-    shots: Sequence[Sequence[Segment]],
+    shots: Sequence[Sequence[int]],
     store: Store,
     device: torch.device,
     shot: int,
 ) -> None:
     """Track and save some segments of the last span in order, while the next ones are opened."""
-    segments = shots[shot]
+    segments = [tracks.segments[k] for k in shots[shot]]
     matches = _load_matches(store, config)
     store = select_key_frames(store)
     counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}

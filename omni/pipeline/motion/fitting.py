@@ -44,24 +44,19 @@ from omni.storage.window import select_window
 from omni.viz.summaries import Summaries
 from omni.viz.tensorboard_log import remove_event_files
 
-__all__ = ["Fit", "fit_field", "fit_last_span", "plan_last_span"]
+__all__ = ["Fit", "fit_field", "plan_fit"]
 
 log = logging.getLogger(__name__)
 
 
 def fit_field(
-    store: Store,
-    config: Config,
-    long_tracks: LongTrackFiles,
-    cluster: Cluster | None = None,
-    logs_images: bool = True,
+    store: Store, config: Config, cluster: Cluster | None = None, logs_images: bool = True
 ) -> None:
     """Complete the fit of a run unless it is up to date, and record the stage in its report.
 
     Args:
-        store: Preprocessed video.
+        store: Preprocessed video, whose long tracks are complete.
         config: Settings of the run.
-        long_tracks: Result of `compute_long_tracks`.
         cluster: Cluster to use instead of this machine.
         logs_images: Whether TensorBoard gets images of the field, besides its curves.
 
@@ -69,37 +64,26 @@ def fit_field(
         Interrupted: A stop signal was received. Every window in training is saved first.
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
-    checkpoint = RunPaths(store.run.absolute()).checkpoint
-    key = hash_fit(store, config)
-    if is_fit_finished(checkpoint, key):
+    fit = plan_fit(store, config)
+    if is_fit_finished(fit.checkpoint, fit.key):
         log.info("the fit is up to date")
         return
-    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key, logs_images)
     device = choose_device(config.device)
-    with lock_run(store.run), record_stage(store.run, FIT.name, key) as record:
+    with lock_run(store.run), record_stage(store.run, FIT.name, fit.key) as record:
         reset_timing(store.run, QUALITY.name)  # It describes the previous fit.
-        for count in range(1, len(store.spans) + 1):
-            fit_last_span(store.shorten(count), config, device, logs_images)
-        record.update(fit.conclude() if store.spans else fit.run(store, device, cluster))
+        fit._remove_other_windows()
+        for video in store.iter_beginnings():
+            plan_fit(video, config, logs_images).run(video, device, cluster)
+        record.update(fit.conclude())
 
 
-def plan_last_span(store: Store, config: Config, logs_images: bool = True) -> tuple[Fit, list[int]]:
-    """Return the fit of a long video, and the unfinished windows of its last span."""
+def plan_fit(store: Store, config: Config, logs_images: bool = True) -> Fit:
+    """Return the fit of a run, without reading or training any of it."""
     checkpoint = RunPaths(store.run.absolute()).checkpoint
-    windows = plan_windows(store, config)
     count = len(store.spans)
     follows = hash_fit(store.shorten(count - 1), config) if count > 1 else ""
-    tracks = locate_long_tracks(store, config)
-    fit = Fit(config, checkpoint, windows, tracks, hash_fit(store, config), logs_images, follows)
-    own = (k for k, window in enumerate(windows) if window[-1] > [*store.spans][-1].start)
-    return fit, [k for k in own if fit._read_step(k) is not None]
-
-
-def fit_last_span(store: Store, config: Config, device: torch.device, logs_images: bool) -> None:
-    """Train the unfinished windows of a long video's last span."""
-    fit, pending = plan_last_span(store, config, logs_images)
-    for index in pending:
-        fit._train_window(store, device, index)
+    windows, tracks = plan_windows(store, config), locate_long_tracks(store, config)
+    return Fit(config, checkpoint, windows, tracks, hash_fit(store, config), logs_images, follows)
 
 
 @dataclass(frozen=True)
@@ -154,25 +138,17 @@ class Fit:
             trainer.fill = partial(self._fill_window, store, keys, supervision.held_out.ids)
         return trainer
 
-    def run(
-        self, store: Store, device: torch.device, cluster: Cluster | None = None
-    ) -> dict[str, Any]:
-        """Train the unfinished windows; see `run_windows` for the arguments.
+    def list_pending(self, store: Store) -> list[int]:
+        """List the unfinished windows of the last span."""
+        start = store.list_spans()[-1].start
+        own = (k for k, window in enumerate(self.windows) if window[-1] > start)
+        return [k for k in own if self._read_step(k) is not None]
 
-        Returns:
-            The statistics of the fit for the report.
-
-        Raises:
-            Interrupted: A stop signal was received. Every window in training is saved first.
-            OmniError: A checkpoint cannot be written, or a job failed.
-        """
-        config = self.config
-        folder = self.checkpoint.parent
-        pending = [k for k in range(len(self.windows)) if self._read_step(k) is not None]
-        self._remove_other_windows()
+    def run(self, store: Store, device: torch.device, cluster: Cluster | None = None) -> None:
+        """Train those windows concurrently; see `run_windows` for the arguments and the errors."""
         counted = count_in_key_frames(store, self.windows)
-        run_windows(self._train_window, counted, pending, store, config, device, cluster, folder)
-        return self.conclude()
+        if pending := self.list_pending(store):
+            run_windows(self.train_window, counted, pending, store, self.config, device, cluster)
 
     def _fill_window(
         self, store: Store, keys: np.ndarray, held_out_ids: torch.Tensor, reader: FieldReader
@@ -193,7 +169,7 @@ class Fit:
         state = read_window(window_path(self.checkpoint, index), self.key, index)
         return 0 if state is None else None if state["finished"] else state["step"]
 
-    def _train_window(self, store: Store, device: torch.device, index: int) -> None:
+    def train_window(self, store: Store, device: torch.device, index: int) -> None:
         """Train a window from its saved step on, with TensorBoard logs."""
         span = self.windows[index]
         if len(self.windows) > 1:

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
-from pathlib import Path
 from typing import Any
 
 import torch
@@ -45,7 +44,6 @@ def run_windows(
     config: Config,
     device: torch.device,
     cluster: Cluster | None,
-    folder: Path,
     unit: str = "windows",
 ) -> None:
     """Run a task for each pending window, as many at once as the cores and the memory allow.
@@ -56,11 +54,10 @@ def run_windows(
         task: Work on one window.
         windows: Frames of all windows.
         pending: Indices of the unfinished ones.
-        store: Preprocessed data of the run.
+        store: Preprocessed data of the run, whose lock the tasks borrow if this process holds it.
         config: Settings of the run.
         device: Device to compute on. The jobs of a cluster choose theirs by `config.device`.
         cluster: Cluster to use instead of this machine.
-        folder: Folder whose lock, if this process holds it, the tasks borrow.
         unit: Name of the windows in the progress bar.
 
     Raises:
@@ -69,10 +66,7 @@ def run_windows(
     """
     count = len(windows)
     device_name = config.device if cluster else str(device)
-    owner = read_lock(folder)
-    work = partial(
-        _process_window, task, store.run.absolute(), device_name, folder.absolute(), owner
-    )
+    work = partial(_process_window, task, store, device_name, read_lock(store.run))
     show = bool(cluster) or count > 1
     with (
         limit_cores(config.threads),
@@ -112,12 +106,10 @@ def _reuse_workers(jobs: int, threads: int) -> ProcessExecutor:
     return ProcessExecutor([None] * (jobs - 1), threads, take_part=True)
 
 
-def _process_window(
-    task: WindowTask, run: Path, device: str, folder: Path, owner: Any, index: int
-) -> None:
-    """Run a task in any process, under the lock that `owner` holds on `folder`."""
-    with borrow_lock(folder, owner), see_work_in_progress(), as_task():
-        task(Store(run), choose_device(device), index)
+def _process_window(task: WindowTask, store: Store, device: str, owner: Any, index: int) -> None:
+    """Run a task in any process, under the lock that `owner` holds on the run."""
+    with borrow_lock(store.run, owner), see_work_in_progress(), as_task():
+        task(store, choose_device(device), index)
 
 
 def _count_jobs(pending: int, window_bytes: int) -> int:

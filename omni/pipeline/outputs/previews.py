@@ -108,7 +108,7 @@ def write_plate(store: Store, video: VideoSource) -> None:
 
 def _split(store: Store) -> list[range]:
     """Return the frames of each span, without the one that it shares with the previous span."""
-    stops = [span.stop for span in store.spans] or [store.num_frames]
+    stops = [span.stop for span in store.list_spans()]
     return [*starmap(range, pairwise([0, *stops]))]
 
 

@@ -74,9 +74,9 @@ def _hash(run: Run) -> str:
 def assess_spans(run: Run) -> dict[str, Any]:
     """Return the entries of `assess_quality` for a long video."""
     entries = []
-    for count in range(1, len(run.store.spans) + 1):
+    for store in run.store.iter_beginnings():
         short = copy(run)
-        short.store = run.store.shorten(count)
+        short.store = store
         entries.append(read_span_quality(short) or assess_last_span(short))
     lengths = list(map(len, run.store.spans))
 

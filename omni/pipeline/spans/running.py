@@ -89,9 +89,9 @@ def run_spans(plan: LongPlan) -> None:
         tracks.files.remove_other_windows()
         report(LONG_TRACKS.name, _KINDS[LONG_TRACKS], partial(tracks.summarize, store))
     if FIT in later:
-        from omni.pipeline.motion.fitting import plan_last_span
+        from omni.pipeline.motion.fitting import plan_fit
 
-        report(FIT.name, _KINDS[FIT], plan_last_span(store, job.config)[0].conclude)
+        report(FIT.name, _KINDS[FIT], plan_fit(store, job.config).conclude)
     plan.refresh()
 
 

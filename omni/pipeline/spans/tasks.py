@@ -2,19 +2,20 @@
 
 import gc
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from omni.correspondences.scene.analysis import summarize_span
 from omni.pipeline.job import Labels
-from omni.pipeline.motion.correspondences import complete_last_span, locate_long_tracks
+from omni.pipeline.motion.correspondences import complete_files, locate_long_tracks
 from omni.pipeline.outputs.span_quality import assess_last_span, read_span_quality
 from omni.pipeline.plan import Plan
 from omni.pipeline.run import Run
-from omni.pipeline.scheduler import schedule
+from omni.pipeline.scheduler import complete_stages
 from omni.pipeline.spans.bookmark import Bookmark
 from omni.pipeline.spans.job import Recording
 from omni.preprocess.global_motion import estimate_global_motion
@@ -112,23 +113,7 @@ class Work:
 
     def is_needed(self, task: SpanTask, labels: Labels | None, memo: LockedMemo) -> bool:
         """Return whether a task, whose inputs are complete, has anything to do."""
-        config = self.recording.config
-        if task.kind in PREPROCESSING:
-            plan = self._plan(task, labels, memo)
-            is_unpacked = task.kind == "objects" and any(plan.job.store.folder.glob("*.npy"))
-            return is_unpacked or any(step.is_changed for step in plan.steps.values())
-        if task.kind == "tracks":
-            return True
-        store = self.open_video(task.span)
-        if task.kind == "quality":
-            return read_span_quality(self._open_run(task.span)) is None
-        if task.kind == "fit":
-            from omni.pipeline.motion.fitting import plan_last_span
-
-            return bool(plan_last_span(store, config)[1])
-        tracks = locate_long_tracks(store, config)
-        forward, others = tracks.split_passes(-1)
-        return bool(tracks.list_missing(forward if task.kind == "forward" else others))
+        return task.kind == "tracks" or bool(self._list_steps(task, labels, memo))
 
     def run(
         self, task: SpanTask, labels: Labels | None, bookmark: Bookmark | None, threads: int
@@ -136,29 +121,16 @@ class Work:
         """Complete a task with some threads, or all for 0. Only `tracks` takes a bookmark."""
         audit = None
         started = time.monotonic(), time.process_time()
-        config = self.recording.config
         with (
             borrow_lock(self.recording.folder, self.lock),
             see_work_in_progress(),
             limit_cores(threads),
             as_task(),
         ):
-            if task.kind in PREPROCESSING:
-                self._preprocess(task, labels)
-            elif bookmark is not None:
-                audit = self._track(task.span, bookmark)
-            elif task.kind == "quality":
-                assess_last_span(self._open_run(task.span))
-            elif task.kind == "fit":
-                from omni.pipeline.motion.fitting import fit_last_span
-
-                device = choose_device(config.device)
-                fit_last_span(self.open_video(task.span), config, device, self.logs_images)
+            if bookmark is None:
+                self._complete(task, labels)
             else:
-                device = choose_device(config.device)
-                complete_last_span(
-                    self.open_video(task.span), config, device, task.kind == "forward"
-                )
+                audit = self._track(task.span, bookmark)
         gc.collect()  # frees the arrays of the task before those of the next are made
         wall, cpu = time.monotonic() - started[0], time.process_time() - started[1]
         return Outcome((round(wall, 2), round(cpu, 2)), audit, bookmark)
@@ -185,23 +157,47 @@ class Work:
         with bookmark.advance(run, spans[index].stop) as (predictor, times):
             return predictor.audit(queries[queries[:, 0] <= spans[0][-1]], times=times)
 
-    def _plan(self, task: SpanTask, labels: Labels | None, memo: LockedMemo | None = None) -> Plan:
-        known = SPAN_STAGES[: SPAN_STAGES.index(PREPROCESSING[task.kind]) + 1]
-        stages = [stage for stage in known if stage.name in self.stages]
-        return Plan(self.recording.make_job(task.span, stages, labels, memo), known)
+    def _complete(self, task: SpanTask, labels: Labels | None) -> None:
+        for step in self._list_steps(task, labels):
+            step()
 
-    def _preprocess(self, task: SpanTask, labels: Labels | None) -> None:
-        plan = self._plan(task, labels)
-        plan.check()
-        with schedule(plan) as complete:
-            for stage in plan.job.stages:
-                complete(stage)
-        plan.conclude()
-        if task.kind == "objects":
-            store = plan.job.store
-            config = self.recording.config
-            # These fill caches that outlast the flow.
-            summarize_span(store)
-            estimate_global_motion(store, config.flow.cycle_threshold)
-            plan_windows(store, config)
-            pack_store(store)
+    def _list_steps(
+        self, task: SpanTask, labels: Labels | None, memo: LockedMemo | None = None
+    ) -> list[Callable[[], object]]:
+        """List what is left to do of any task but `tracks`."""
+        config = self.recording.config
+        if task.kind in PREPROCESSING:
+            known = SPAN_STAGES[: SPAN_STAGES.index(PREPROCESSING[task.kind]) + 1]
+            stages = [stage for stage in known if stage.name in self.stages]
+            plan = Plan(self.recording.make_job(task.span, stages, labels, memo), known)
+            packs = task.kind == "objects"
+            is_unpacked = packs and any(plan.job.store.folder.glob("*.npy"))
+            if not (is_unpacked or any(step.is_changed for step in plan.steps.values())):
+                return []
+            return [partial(complete_stages, plan), plan.conclude, *[partial(_pack, plan)] * packs]
+        if task.kind == "quality":
+            run = self._open_run(task.span)
+            return [] if read_span_quality(run) else [partial(assess_last_span, run)]
+        store = self.open_video(task.span)
+        if task.kind == "fit":
+            from omni.pipeline.motion.fitting import plan_fit
+
+            fit = plan_fit(store, config, self.logs_images)
+
+            def train(index: int) -> None:  # only the worker can choose its device
+                fit.train_window(store, choose_device(config.device), index)
+
+            return [partial(train, index) for index in fit.list_pending(store)]
+        tracks = locate_long_tracks(store, config)
+        forward, others = tracks.split_passes()
+        missing = tracks.list_missing(forward if task.kind == "forward" else others)
+        return [partial(complete_files, tracks, missing, store, config)] if missing else []
+
+
+def _pack(plan: Plan) -> None:
+    """Fill the caches that outlast the flow of a span, and compress its arrays."""
+    store, config = plan.job.store, plan.job.config
+    summarize_span(store)
+    estimate_global_motion(store, config.flow.cycle_threshold)
+    plan_windows(store, config)
+    pack_store(store)

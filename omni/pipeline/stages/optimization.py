@@ -100,7 +100,4 @@ def _write_fit(job: Job) -> None:
     request = job.inputs.request
     if DENSE in job.stages and request.label is not None:
         select_dense_pixels(job.run, request)  # a wrong label must not cost the time of a fit
-    store = job.run.store
-    fit_field(
-        store, job.config, locate_long_tracks(store, job.config), job.cluster, request.previews
-    )
+    fit_field(job.run.store, job.config, job.cluster, request.previews)

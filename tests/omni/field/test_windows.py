@@ -320,7 +320,8 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     caplog.set_level("INFO", "omni")
     (tmp_path / "windows").mkdir()
     (tmp_path / "windows" / "0003.safetensors").touch()  # from an earlier fit
-    record = plan_fit(store, CONFIG, tmp_path / FILES[0]).run(store, CPU)
+    (planned := plan_fit(store, CONFIG, tmp_path / FILES[0])).run(store, CPU)
+    record = planned.conclude()
     assert_same_fit(store, tmp_path)
     assert record["steps"] == 12 and record["windows"] == [[0, 7], [5, 11], [9, 15]]
     assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))

@@ -147,7 +147,7 @@ def test_a_fit_computes_missing_tracks_and_keeps_its_checkpoint(run):
     expected = read_files(run)
     shutil.rmtree(run.paths.long_tracks)
     with pytest.raises(DamagedError, match="0000.npz"):
-        fit_field(run.store, run.config, locate(run))
+        fit_field(run.store, run.config)
     fit_store(run.folder, run.config)
     np.testing.assert_equal(read_files(run), expected)
     assert assess_quality(run)["shares"]["tracked"] > 0.5
