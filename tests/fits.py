@@ -6,8 +6,8 @@ import torch
 
 from omni.config import Config, load_config
 from omni.correspondences.imported.conversion import Layout
+from omni.correspondences.passes import open_pass, plan_passes, track_pass
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.segments import open_segment, plan_segments, track_segment
 from omni.field.motion import MotionField
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.motion.correspondences import compute_long_tracks
@@ -25,9 +25,9 @@ from omni.tracking.visibility.rules import VisibilityRules
 
 
 def track_samples(store, config, matches=None):
-    """Compute the long tracks of a video as one segment, without storing them."""
-    (segment,) = plan_segments(store.span, [store.span], 0)
-    return track_segment(open_segment(segment, store, config, matches), store).tracks
+    """Compute the long tracks of a video as one window, without storing them."""
+    (window,) = plan_passes(store.span, [store.span], 0)
+    return track_pass(open_pass(window, store, config, matches), store).tracks
 
 
 def plan_fit(store, config, checkpoint, device="cpu"):

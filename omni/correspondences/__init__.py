@@ -2,7 +2,7 @@
 
 `tracker.FlowTracker` takes each point through these steps:
 
-1. `flow` chains the stored flows through a segment of the video.
+1. `flow` chains the stored flows through a window of the video.
 2. `selection` chooses by `colors` between this chain and the reprojection of the static scene,
    which `scene` reconstructs.
 3. Implementations of `interface.Step` refine the track: `cutouts` tracks the point in the cutout
@@ -14,7 +14,7 @@
 
 Each position records one of the `sources`, whose traits tell later steps how far to trust it.
 
-`segments` continues such tracks through a whole shot, from the points that `seeding` chooses.
+`passes` continues such tracks through a whole shot, from the points that `seeding` chooses.
 `redetection` finds lost points again, by a model of their `appearance`. All of this happens in the
 key frames, and `filling` adds the frames between them. The result is a `long_tracks.LongTracks`,
 from which `supervision` selects the training data of the field.

@@ -57,8 +57,8 @@ def seed_tracks(
     earlier ones. Further tracks start on the tracks that the tracker has imported.
 
     Args:
-        tracker: Tracker of a segment.
-        frames: Frames of the segment in which tracks start.
+        tracker: Tracker of a window.
+        frames: Frames of the window in which tracks start.
         total: Approximate limit on the number of tracks.
         progress: Called with the number of newly tracked points.
     """

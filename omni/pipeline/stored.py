@@ -15,7 +15,7 @@ import torch
 
 from omni.config import Config, parse_config
 from omni.correspondences.long_tracks import LongTracks
-from omni.correspondences.segments import decode_long_tracks
+from omni.correspondences.passes import decode_long_tracks
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.loading import LoadedFit, is_fit_finished, load_fit
@@ -140,7 +140,7 @@ def _find_earlier_long_tracks(store: Store, config: Config) -> _EarlierLongTrack
 
 
 def _has_both_passes(spans: Sequence[Sequence[int]], shots: np.ndarray) -> bool:
-    """Return whether the backward pass has repeated all segments but the last of each shot."""
+    """Return whether the backward pass has repeated all windows but the last of each shot."""
     single = [span for span, count in Counter(map(tuple, spans)).items() if count == 1]
     return len(single) == len({shots[span[0]] for span in spans})
 

@@ -45,7 +45,7 @@ class RunPaths:
         spans: Folder that has one such manifest and store for each span of a long video.
         matches: Tracks imported from another tracker.
         unfitted_tracks: Tracks without the fit.
-        long_tracks: Folder of the long tracks, with one file per segment and pass.
+        long_tracks: Folder of the long tracks, with one file per window and pass.
         checkpoint: State of the fit's first window.
         warm_start: State of that window's warm start, until the checkpoint exists.
         windows: Folder of the states of the other windows.

@@ -99,8 +99,8 @@ class DescriptorSearch:
         Args:
             entry: The points from which the tracks were followed, in any frames of the video.
             tracks: Their tracks. Where they are lost, these are the expected paths.
-            templates: (N, C) sums of the descriptors of earlier segments, or 0. The sightings of
-                this segment are added in place.
+            templates: (N, C) sums of the descriptors of earlier windows, or 0. The sightings of
+                this window are added in place.
             witnesses: Other tracks.
         """
         probes = self._probes

@@ -4,7 +4,7 @@ A tracklet is linked if
 
 1. it meets at least two probable matches,
 2. it was not seen elsewhere while the point was visible, which would make it another point;
-   `Witnesses` tell this for other segments; and
+   `Witnesses` tell this for other windows; and
 3. it does not appear on the other side of the frame, as the next part on a conveyor does.
 
 Source: Wojke et al., "Simple Online and Realtime Tracking with a Deep Association Metric", 2017.
@@ -34,7 +34,7 @@ from omni.storage.store import Store
 __all__ = ["Linker", "TrackMatches"]
 
 NUM_ROUNDS = 2
-"""Number of tracklets that a track can gain in one segment."""
+"""Number of tracklets that a track can gain in one window."""
 
 MIN_LINK_PROBABILITY = 0.4
 """Probability from which a match starts or confirms a tracklet."""
@@ -54,7 +54,7 @@ TrackMatches = Callable[[np.ndarray, FrameQueries], Selection]
 
 @dataclass(frozen=True)
 class Linker:
-    """Links tracklets to the tracks of one segment.
+    """Links tracklets to the tracks of one window.
 
     Attributes:
         store: The whole preprocessed video.

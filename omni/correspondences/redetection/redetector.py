@@ -1,4 +1,4 @@
-"""Run the steps of re-detection on the tracks of one segment. Start reading here.
+"""Run the steps of re-detection on the tracks of one window. Start reading here.
 
 Shapes: N points, T frames, C channels.
 """
@@ -26,12 +26,12 @@ __all__ = ["Redetector"]
 
 
 class Redetector:
-    """Re-detects points in the own frames of a segment.
+    """Re-detects points in the own frames of a window.
 
     Args:
         store: The whole preprocessed video.
-        tracker: Tracker of the segment's span, which are the T frames of the tracks.
-        witnesses: Other tracks in the segment's own frames.
+        tracker: Tracker of the window's reach, which are the T frames of the tracks.
+        witnesses: Other tracks in the window's own frames.
     """
 
     def __init__(self, store: Store, tracker: FlowTracker, witnesses: Witnesses):
@@ -40,7 +40,7 @@ class Redetector:
         self._witnesses = witnesses
         self._span = np.array(tracker.store.span)
 
-        # A point that appears at the end of the segment needs a second probe.
+        # A point that appears at the end of the window needs a second probe.
         start = witnesses.columns.start - PROBE_INTERVAL_FRAMES
         stop = witnesses.columns.stop + PROBE_INTERVAL_FRAMES
         self._columns = np.arange(max(0, start), min(stop, len(self._span)))

@@ -22,10 +22,10 @@ __all__ = ["Witnesses"]
 
 @dataclass(frozen=True)
 class Witnesses:
-    """The tracks of a segment, which tell where its surfaces were in other frames.
+    """The tracks of a window, which tell where its surfaces were in other frames.
 
     Attributes:
-        tracks: The tracks in the segment's own frames.
+        tracks: The tracks in the window's own frames.
         columns: Indices of these frames among the T frames of the points.
         recall: Returns the tracks, by ascending ID, that are known in one frame of the video.
         size: Processing size (h, w).

@@ -139,7 +139,7 @@ class TrackTable:
         """Return a mask (L + 1,) of the rows that end before the window does, in a direction.
 
         `LongTracks.assemble` marks them by their sigma. A track that is lost beyond the margin of
-        its segment has the same, if it has inherited no error.
+        its window has the same, if it has inherited no error.
         """
         return self.sigma[:, -1 if direction > 0 else 0] == UNKNOWN_SIGMA_PX
 

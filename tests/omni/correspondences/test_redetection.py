@@ -220,13 +220,13 @@ def test_another_segment_links_a_point_unless_its_match_was_seen_beside_it(
 ):
     """A square is shown in the first frames, in the direction `step`, and one in the last ones."""
     if step < 0:  # keep all seeds, so that the backward pass has tracks to continue
-        monkeypatch.setattr("omni.correspondences.segments.find_uncovered", lambda t, *_: t >= 0)
+        monkeypatch.setattr("omni.correspondences.passes.find_uncovered", lambda t, *_: t >= 0)
     times = range(64)[::step]
     first = Square((16 + min(times[:shown]), 16), times[:shown][::step])
     second = Square((16, 48), times[0 if twin else 44 :][::step])
     store = write_scene(write_store, tmp_path, [first, second], count=64)
     files = compute_long_tracks(store, load_config(CONFIG, ["model.window=40"]))
-    assert [files.segments[k].span for k in (0, 1)] == [range(52), range(12, 64)]
+    assert [files.passes[k].reach for k in (0, 1)] == [range(52), range(12, 64)]
     tracks, start, end = files.read(range(64)), times[2], times[-3]
     xy, confident = tracks.xy.numpy(), tracks.is_confident.numpy()
     offsets = first.find_offsets(xy[:, start], start)[0]

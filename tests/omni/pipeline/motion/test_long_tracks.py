@@ -54,17 +54,17 @@ def run(finished, tmp_path):
 
 @pytest.fixture
 def tracked(monkeypatch):
-    """Record the indices of the segments that this process tracks."""
-    indices, track = [], correspondences.track_segment
+    """Record the indices of the passes that this process tracks."""
+    indices, track = [], correspondences.track_pass
     monkeypatch.setattr(
         correspondences,
-        "track_segment",
-        lambda *args: indices.append(args[0].segment.index) or track(*args),
+        "track_pass",
+        lambda *args: indices.append(args[0].window.index) or track(*args),
     )
     return indices
 
 
-def test_files_and_report_describe_each_segment(finished):
+def test_files_and_report_describe_each_pass(finished):
     files, record = read_files(finished), finished.report["stages"]["long_tracks"]
     assert not locate(finished).list_missing() and sorted(files) == FILES
     assert record["segments"] == [[0, 2], [3, 5]]
@@ -102,7 +102,7 @@ CRAFTED = {
 
 
 @pytest.mark.parametrize("damage", [*CRAFTED, "truncated", "missing"])
-def test_only_a_damaged_segment_and_those_that_continue_it_are_tracked_again(
+def test_only_a_damaged_pass_and_those_that_continue_it_are_tracked_again(
     run, finished, tracked, damage
 ):
     path, expected = run.paths.long_tracks / FILES[1], read_files(finished)

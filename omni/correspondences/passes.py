@@ -1,10 +1,10 @@
-"""Compute long tracks that last for a whole shot, a segment at a time.
+"""Compute long tracks that last for a whole shot, a window at a time.
 
-The flow tracker holds all frames of its tracks in memory, so each window of a shot is tracked as
-a segment of its own, with a margin.
+The flow tracker holds all frames of its tracks in memory, so it passes through each window of a
+shot on its own, with a margin.
 
-1. `open_segment` reconstructs a segment and tracks its seeds. It needs no other segment.
-2. A forward pass continues the tracks of each segment in the next, and keeps the new ones where
+1. `open_pass` reconstructs a window and tracks its seeds. It needs no other window.
+2. A forward pass continues the tracks of each window in the next, and keeps the new ones where
    they leave gaps. A backward pass continues these toward the start. Cutaways are skipped.
 
 A track continues from its anchor, its most precise sighting in the margin, whose confidence and
@@ -49,27 +49,27 @@ from omni.storage.store import Store
 from omni.storage.window import select_window
 
 __all__ = [
-    "Segment",
-    "SegmentTracks",
+    "PassTracks",
+    "WindowPass",
     "count_tracks",
     "decode_long_tracks",
-    "open_segment",
-    "plan_segments",
-    "track_segment",
+    "open_pass",
+    "plan_passes",
+    "track_pass",
 ]
 
 LONG_SHOT_DENSITY = 0.6
-"""Density at which tracks start in a shot of several segments, since each inherits the others'."""
+"""Density at which tracks start in a shot of several windows, since each inherits the others'."""
 
 MAX_UNTHINNED_WINDOWS = 2
 """Number of windows of a shot that keeps all new tracks, which are then about as many as in one."""
 
 MARGIN_FRAMES = 20
-"""Time before and after a segment from which optical flow carries a hidden point into it. Longer
-occlusions are left to re-detection, as they are within a segment."""
+"""Time before and after a window from which optical flow carries a hidden point into it. Longer
+occlusions are left to re-detection, as they are within a window."""
 
-_IDS_PER_SEGMENT = 2**32
-"""Size of each segment's block of track IDs, so that an ID tells where its track was seeded."""
+_IDS_PER_PASS = 2**32
+"""Size of each pass's block of track IDs, so that an ID tells where its track was seeded."""
 
 _TRACK_DTYPES = {
     "tracks": "<f4",
@@ -90,27 +90,27 @@ _CONTINUATION_DTYPES = {
     "entry_link_variance": "<f4",
     "templates": "<f2",
 }
-"""The same for the other fields of `SegmentTracks`, which no query needs."""
+"""The same for the other fields of `PassTracks`, which no query needs."""
 
 
 @dataclass(frozen=True)
-class Segment:
+class WindowPass:
     """The part of the long tracks that one pass computes for one window.
 
     Attributes:
         index: Its position in the plan of the whole video.
         shot: Indices in the video of all frames of the shot.
         own: Indices into `shot` of the window's frames, up to the middle of its overlaps.
-        span: Indices into `shot` of the own frames and of a margin, which is tracked too.
+        reach: Indices into `shot` of the own frames and of a margin, which is tracked too.
         direction: 1 in the forward pass, and -1 in the backward pass.
-        inputs: Indices in the plan of the adjacent segments whose tracks it continues.
+        inputs: Indices in the plan of the adjacent passes whose tracks it continues.
         num_windows: Number of windows of the shot.
     """
 
     index: int
     shot: Sequence[int]
     own: range
-    span: range
+    reach: range
     direction: int
     inputs: tuple[int, ...]
     num_windows: int
@@ -122,8 +122,8 @@ class Segment:
 
     @property
     def columns(self) -> range:
-        """Indices into `span` of its own frames."""
-        return range(self.own.start - self.span.start, self.own.stop - self.span.start)
+        """Indices into `reach` of its own frames."""
+        return range(self.own.start - self.reach.start, self.own.stop - self.reach.start)
 
     @property
     def density(self) -> float:
@@ -163,8 +163,8 @@ class Entries(FrameQueries):
 
 
 @dataclass
-class SegmentTracks(ArrayRecord):
-    """Tracks in the frames of a segment, with all that is needed to continue them.
+class PassTracks(ArrayRecord):
+    """Tracks in the frames of a window, with all that is needed to continue them.
 
     Attributes:
         tracks: The tracks.
@@ -213,7 +213,7 @@ class SegmentTracks(ArrayRecord):
 
 
 def decode_long_tracks(arrays: Arrays) -> LongTracks:
-    """Return the `tracks` of `SegmentTracks.from_arrays`, which the files of every release hold."""
+    """Return the `tracks` of `PassTracks.from_arrays`, which the files of every release hold."""
     arrays = {"visibility": arrays["confidence"], **arrays}  # 0.1.0 stored only the latter
     _check_dtypes(arrays, _TRACK_DTYPES)
     tracks = LongTracks(*(torch.tensor(arrays[name]) for name in _TRACK_DTYPES))
@@ -227,46 +227,46 @@ def _check_dtypes(arrays: Arrays, dtypes: dict[str, str]) -> None:
         raise ValueError("the long tracks have other data types")
 
 
-class OpenSegment(NamedTuple):
-    """A segment with its tracker, and the seeds and tracks in the frames of its span."""
+class OpenPass(NamedTuple):
+    """A window with its tracker, and the seeds and tracks in the frames of its reach."""
 
-    segment: Segment
+    window: WindowPass
     tracker: FlowTracker
     seeds: FrameQueries
     tracks: Selection
 
 
 History = Callable[[Sequence[int]], LongTracks | None]
-"""Returns the tracks that the earlier segments of the plan have in ascending frames, if any."""
+"""Returns the tracks that the earlier passes of the plan have in ascending frames, if any."""
 
 
-def plan_segments(
+def plan_passes(
     shot: Sequence[int],
     windows: Sequence[range],
     first: int,
     margin: int = MARGIN_FRAMES,
-    previous: Segment | None = None,
+    previous: WindowPass | None = None,
     is_long: bool = False,
-) -> list[Segment]:
-    """List the segments of both passes through a shot. Each depends only on earlier ones.
+) -> list[WindowPass]:
+    """List the passes through the windows of a shot. Each depends only on earlier ones.
 
     Args:
         shot: Indices in the video of the frames of the shot, up to the end of the windows' span.
         windows: Indices in the video of the frames of each of the shot's windows in one span.
-        first: Index that the first segment has in the plan of the whole video.
-        margin: Number of frames on each side of a segment that are tracked too.
-        previous: The last segment of the forward pass through earlier spans, if there is one.
+        first: Index that the first pass has in the plan of the whole video.
+        margin: Number of frames on each side of a window that are tracked too.
+        previous: The last forward pass in the earlier spans, if there is one.
         is_long: Whether the shot may go on in other spans.
     """
     middles = [(earlier.stop + later.start) // 2 for earlier, later in pairwise(windows)]
     begin = previous.own.stop if previous else 0
     bounds = [begin, *np.searchsorted(shot, middles).tolist(), len(shot)]
     plan = [
-        Segment(
+        WindowPass(
             index=index,
             shot=shot,
             own=range(start, stop),
-            span=range(max(0, start - margin), min(len(shot), stop + margin)),
+            reach=range(max(0, start - margin), min(len(shot), stop + margin)),
             direction=1,
             inputs=(index - 1,) if start > begin else (previous.index,) if previous else (),
             num_windows=len(windows) + is_long * MAX_UNTHINNED_WINDOWS,
@@ -274,66 +274,66 @@ def plan_segments(
         for index, (start, stop) in enumerate(pairwise(bounds), first)
     ]
 
-    # A backward segment continues both passes of the next window. The last window has only one.
+    # A backward pass continues both passes of the next window. The last window has only one.
     # In the previous span, the pass ends with the margin, so later frames never change the rest.
     earlier = plan[:-1]
     if previous:
-        own = range(max(plan[0].span.start, previous.own.start), begin)
+        own = range(max(plan[0].reach.start, previous.own.start), begin)
         earlier.insert(0, replace(plan[0], own=own))
     next_backward: tuple[int, ...] = ()
-    for segment, later in zip(earlier[::-1], plan[::-1], strict=False):
+    for window, later in zip(earlier[::-1], plan[::-1], strict=False):
         index = first + len(plan)
         inputs = (later.index, *next_backward)
-        plan.append(replace(segment, index=index, direction=-1, inputs=inputs))
+        plan.append(replace(window, index=index, direction=-1, inputs=inputs))
         next_backward = (index,)
     return plan
 
 
-def count_tracks(segment: Segment, size: tuple[int, int], config: Config) -> int:
-    """Return about how many points are tracked in a segment of frames of `size` (h, w)."""
-    seeds = count_seeds(segment.own, size, segment.density * config.sampling.num_tracks)
-    num_new = seeds if segment.direction > 0 else 0
-    num_continued = seeds if segment.inputs else 0
+def count_tracks(window: WindowPass, size: tuple[int, int], config: Config) -> int:
+    """Return about how many points are tracked in a window of frames of `size` (h, w)."""
+    seeds = count_seeds(window.own, size, window.density * config.sampling.num_tracks)
+    num_new = seeds if window.direction > 0 else 0
+    num_continued = seeds if window.inputs else 0
     return num_new + num_continued
 
 
-def open_segment(
-    segment: Segment,
+def open_pass(
+    window: WindowPass,
     store: Store,
     config: Config,
     matches: Tracks | None = None,
     device: torch.device | str = "cpu",
     progress: Progress = no_progress,
-) -> OpenSegment:
-    """Do the work that depends on no other segment, and can thus run in parallel.
+) -> OpenPass:
+    """Do the work that depends on no other window, and can thus run in parallel.
 
     `progress` is called with the number of newly tracked points. See `FlowTracker` for the rest.
     """
-    window = select_window(store, segment.shot[segment.span.start : segment.span.stop])
-    tracker = FlowTracker(window, config, matches, device)
-    if segment.direction < 0:  # the backward pass only continues tracks
+    view = select_window(store, window.shot[window.reach.start : window.reach.stop])
+    tracker = FlowTracker(view, config, matches, device)
+    if window.direction < 0:  # the backward pass only continues tracks
         seeds = FrameQueries(np.empty(0, int), np.empty((0, 2), np.float32))
-        return OpenSegment(segment, tracker, seeds, tracker.track(seeds))
-    total = segment.density * config.sampling.num_tracks
-    seeds, tracks = seed_tracks(tracker, segment.columns, total, progress)
-    return OpenSegment(segment, tracker, seeds, tracks)
+        return OpenPass(window, tracker, seeds, tracker.track(seeds))
+    total = window.density * config.sampling.num_tracks
+    seeds, tracks = seed_tracks(tracker, window.columns, total, progress)
+    return OpenPass(window, tracker, seeds, tracks)
 
 
-def track_segment(
-    opened: OpenSegment,
+def track_pass(
+    opened: OpenPass,
     store: Store,
-    inputs: Sequence[SegmentTracks] = (),
+    inputs: Sequence[PassTracks] = (),
     history: History = lambda frames: None,
-) -> SegmentTracks:
-    """Continue the tracks of the adjacent segments, add new ones in their gaps, and link both.
+) -> PassTracks:
+    """Continue the tracks of the adjacent passes, add new ones in their gaps, and link both.
 
     Args:
-        opened: Result of `open_segment`.
+        opened: Result of `open_pass`.
         store: The whole preprocessed video.
-        inputs: Results of its `Segment.inputs`.
-        history: Reads the results of all earlier segments.
+        inputs: Results of its `WindowPass.inputs`.
+        history: Reads the results of all earlier passes.
     """
-    segment, tracker, seeds, seeded = opened
+    window, tracker, seeds, seeded = opened
     entry = Entries(
         frames=np.take(tracker.store.span, seeds.frames),
         xy=seeds.xy,
@@ -341,18 +341,18 @@ def track_segment(
         sigma=np.zeros(len(seeds), np.float32),
         link_variance=np.zeros(len(seeds), np.float32),
     )
-    ids = np.arange(len(seeds)) + segment.index * _IDS_PER_SEGMENT
+    ids = np.arange(len(seeds)) + window.index * _IDS_PER_PASS
     templates = np.zeros((len(seeds), store.appearance_channels), np.float32)
-    new = _SpanTracks(seeded, entry, ids, np.zeros_like(seeded.sigma), templates)
-    old = _continue_tracks(segment, tracker, inputs) if inputs else new.subset(slice(0))
+    new = _ReachTracks(seeded, entry, ids, np.zeros_like(seeded.sigma), templates)
+    old = _continue_tracks(window, tracker, inputs) if inputs else new.subset(slice(0))
 
-    def keep_uncovered(tracks: _SpanTracks) -> _SpanTracks:
+    def keep_uncovered(tracks: _ReachTracks) -> _ReachTracks:
         frames = np.searchsorted(tracker.store.span, tracks.entry.frames)
         return tracks.subset(find_uncovered(frames, tracks.tracks, old.tracks))
 
-    def redetect(part: _SpanTracks, others: LongTracks) -> None:
-        known = LongTracks.concatenate([_pack(old, segment).tracks, others])
-        witnesses = _summon_witnesses(segment, known, history, store.size)
+    def redetect(part: _ReachTracks, others: LongTracks) -> None:
+        known = LongTracks.concatenate([_pack(old, window).tracks, others])
+        witnesses = _summon_witnesses(window, known, history, store.size)
         redetector = Redetector(store, tracker, witnesses)
         variance = redetector.redetect(part.entry, part.tracks, part.templates)
         part.link_variance = np.where(variance > 0, variance, part.link_variance)
@@ -361,31 +361,31 @@ def track_segment(
     redetects = config.tracking.redetection and config.sampling.tracker == "full"
     if redetects and len(old):
         # A new track has no past, so it is a witness only where there is no other.
-        redetect(old, history(segment.frames) or _pack(keep_uncovered(new), segment).tracks)
+        redetect(old, history(window.frames) or _pack(keep_uncovered(new), window).tracks)
     is_crowded = len(old) + len(new) > config.sampling.num_tracks
-    if is_crowded and segment.num_windows > MAX_UNTHINNED_WINDOWS:
+    if is_crowded and window.num_windows > MAX_UNTHINNED_WINDOWS:
         new = keep_uncovered(new)
     if redetects and len(new):
-        redetect(new, _pack(new, segment).tracks)
-    return _pack(_SpanTracks.concatenate([old, new]), segment)
+        redetect(new, _pack(new, window).tracks)
+    return _pack(_ReachTracks.concatenate([old, new]), window)
 
 
 def _summon_witnesses(
-    segment: Segment, tracks: LongTracks, history: History, size: tuple[int, int]
+    window: WindowPass, tracks: LongTracks, history: History, size: tuple[int, int]
 ) -> Witnesses:
-    """Make witnesses of tracks in the own frames of a segment, which no history has yet."""
+    """Make witnesses of tracks in the own frames of a window, which no history has yet."""
     tracks = tracks.subset(tracks.ids.argsort())
 
     def recall(t: int) -> LongTracks | None:
-        columns = np.flatnonzero(np.equal(segment.frames, t))
+        columns = np.flatnonzero(np.equal(window.frames, t))
         return tracks.select_frames(columns) if len(columns) else history([t])
 
-    return Witnesses(tracks, segment.columns, recall, size)
+    return Witnesses(tracks, window.columns, recall, size)
 
 
 @dataclass
-class _SpanTracks(ArrayRecord):
-    """Tracks in the span of a segment, with the other fields of `SegmentTracks`."""
+class _ReachTracks(ArrayRecord):
+    """Tracks in the reach of a pass, with the other fields of `PassTracks`."""
 
     tracks: Selection
     entry: Entries
@@ -395,30 +395,30 @@ class _SpanTracks(ArrayRecord):
 
 
 def _continue_tracks(
-    segment: Segment, tracker: FlowTracker, inputs: Sequence[SegmentTracks]
-) -> _SpanTracks:
-    """Continue at most `sampling.num_tracks` tracks of the adjacent segment through this one."""
-    step = segment.direction
-    span = segment.span
-    previous = SegmentTracks.concatenate(inputs)
+    window: WindowPass, tracker: FlowTracker, inputs: Sequence[PassTracks]
+) -> _ReachTracks:
+    """Continue at most `sampling.num_tracks` tracks of the adjacent window through this one."""
+    step = window.direction
+    reach = window.reach
+    previous = PassTracks.concatenate(inputs)
     if step < 0:  # the forward pass has brought the others from here
-        is_new = previous.tracks.ids >= segment.inputs[0] * _IDS_PER_SEGMENT
+        is_new = previous.tracks.ids >= window.inputs[0] * _IDS_PER_PASS
         previous = previous.subset(is_new.numpy())
 
     # In the order of this pass, the last column of `old` is the frame `boundary` of the shot,
-    # which comes just before the segment's own frames.
+    # which comes just before the window's own frames.
     num_frames = previous.tracks.xy.shape[1]
-    boundary = segment.own[::step][0] - step
+    boundary = window.own[::step][0] - step
     old = previous.tracks.select_frames(np.arange(num_frames)[::step].copy())
 
-    # A track that the adjacent segment never saw keeps its earlier entry.
+    # A track that the adjacent window never saw keeps its earlier entry.
     columns, found = find_last_sightings(old.confidence.numpy())
     columns = columns[found]
-    frames = np.take(segment.shot, boundary - step * np.arange(num_frames)[::-1])
+    frames = np.take(window.shot, boundary - step * np.arange(num_frames)[::-1])
     last = previous.entry.subset(np.arange(len(old)))  # a copy
     last.assign(found, Entries.from_cells(old, found, columns, frames[columns]))
 
-    start = np.searchsorted(segment.shot[:-1], last.frames)
+    start = np.searchsorted(window.shot[:-1], last.frames)
     frames_unseen = np.abs(boundary - start)
     most_recent_first = np.argsort(frames_unseen, kind="stable")
     alive = np.sort(most_recent_first[: tracker.config.sampling.num_tracks])
@@ -428,42 +428,44 @@ def _continue_tracks(
 
     camera = tracker.scene.camera
     side = max(tracker.store.size)
-    stabilized = camera.stabilize(old.xy[:, -1:].numpy(), boundary - span.start)
-    expected = camera.restore(stabilized, np.arange(len(span))).clip(-side, 2 * side)
+    stabilized = camera.stabilize(old.xy[:, -1:].numpy(), boundary - reach.start)
+    expected = camera.restore(stabilized, np.arange(len(reach))).clip(-side, 2 * side)
     tracks = Selection.lost(expected)
 
-    in_span = np.isin(entry.frames, tracker.store.span)
-    followed, entered = _track_from_anchors(tracker, anchors.subset(in_span), entry.subset(in_span))
-    tracks.assign(in_span, followed)
-    entry.assign(in_span, entered)
-    link_variance = entry.link_variance[:, None].repeat(len(span), axis=1)
+    in_reach = np.isin(entry.frames, tracker.store.span)
+    followed, entered = _track_from_anchors(
+        tracker, anchors.subset(in_reach), entry.subset(in_reach)
+    )
+    tracks.assign(in_reach, followed)
+    entry.assign(in_reach, entered)
+    link_variance = entry.link_variance[:, None].repeat(len(reach), axis=1)
     templates = previous.templates[alive].astype(np.float32)
-    return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance, templates)
+    return _ReachTracks(tracks, entry, old.ids.numpy(), link_variance, templates)
 
 
 def _choose_anchors(
-    tracks: LongTracks, frames: np.ndarray, entry: Entries, last: Entries, span: Sequence[int]
+    tracks: LongTracks, frames: np.ndarray, entry: Entries, last: Entries, reach: Sequence[int]
 ) -> Entries:
-    """Return the most precise sighting that each track has in a span, or else its last one.
+    """Return the most precise sighting that each track has in some frames, or else its last one.
 
     Args:
-        tracks: Tracks of the adjacent segment.
+        tracks: Tracks of the adjacent window.
         frames: (T,) their frames in the video, in the order of the pass.
         entry: The points that they were tracked from, which may lie in other frames.
         last: Their last sightings.
-        span: Frames of the video from which the new segment can track.
+        reach: Frames of the video from which the new window can track.
     """
     anchors = last.subset(np.arange(len(last)))  # a copy
 
     def consider(other: Entries) -> None:
-        is_better = np.isin(other.frames, span) & (other.sigma < anchors.sigma)
+        is_better = np.isin(other.frames, reach) & (other.sigma < anchors.sigma)
         is_better &= other.confidence >= SIGHTING_FRACTION * last.confidence
         is_better &= other.link_variance == last.link_variance  # no flow crosses a re-detection
         anchors.assign(is_better, other.subset(is_better))
 
     consider(entry)
     rows = np.arange(len(tracks))
-    for column in np.flatnonzero(np.isin(frames, span))[::-1]:  # a tie goes to the later frame
+    for column in np.flatnonzero(np.isin(frames, reach))[::-1]:  # a tie goes to the later frame
         columns = np.full(len(tracks), column)
         consider(Entries.from_cells(tracks, rows, columns, frames[columns]))
     return anchors
@@ -475,12 +477,12 @@ def _track_from_anchors(
     """Track points from their anchors, or from their last sightings if that misses them.
 
     Returns:
-        The tracks in the span of the tracker, and the points that they were tracked from.
+        The tracks in the frames of the tracker, and the points that they were tracked from.
     """
-    span = tracker.store.span
-    tracks = tracker.track(FrameQueries(np.searchsorted(span, anchors.frames), anchors.xy))
+    reach = tracker.store.span
+    tracks = tracker.track(FrameQueries(np.searchsorted(reach, anchors.frames), anchors.xy))
 
-    columns = np.searchsorted(span, last.frames)
+    columns = np.searchsorted(reach, last.frames)
     cells = np.arange(len(last)), columns
     radius = AGREEMENT_RADIUS_PX * tolerance_scale(tracker.store.size)
     arrives = (length(tracks.xy[cells] - last.xy) < radius) & (tracks.confidence[cells] > 0.5)
@@ -495,17 +497,17 @@ def _track_from_anchors(
     return tracks, anchors
 
 
-def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
-    """Convert to finite long tracks in the segment's own frames, no better than their entries."""
+def _pack(part: _ReachTracks, window: WindowPass) -> PassTracks:
+    """Convert to finite long tracks in the window's own frames, no better than their entries."""
     tracks = part.tracks
     entry = part.entry
-    own = slice(segment.columns.start, segment.columns.stop)
+    own = slice(window.columns.start, window.columns.stop)
     xy = tracks.xy[:, own].copy()
     sigma = np.hypot(tracks.sigma[:, own], entry.sigma[:, None])
     confidence = np.minimum(tracks.confidence[:, own], entry.confidence[:, None])
     confidence = confidence.clip(0, MAX_TRACKED_CONFIDENCE)
 
-    at_seed = entry.frames[:, None] == segment.frames
+    at_seed = entry.frames[:, None] == window.frames
     sigma[at_seed] = 0
     confidence[at_seed] = 1
 
@@ -524,4 +526,4 @@ def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
         visibility=torch.tensor(visibility).float(),
         ids=torch.tensor(part.ids),
     )
-    return SegmentTracks(packed, entry, part.templates)
+    return PassTracks(packed, entry, part.templates)

@@ -1,4 +1,4 @@
-"""Long tracks that continue from segment to segment, past an occluder."""
+"""Long tracks that continue from window to window, past an occluder."""
 
 import numpy as np
 import pytest
@@ -30,14 +30,14 @@ def write_pan(write_store, folder, count, speed):
 
 @pytest.fixture(scope="module")
 def square(write_store, tmp_path_factory):
-    """The tracks of 16 frames in three segments. The square hides a point for five frames."""
+    """The tracks of 16 frames in three windows. The square hides a point for five frames."""
     files = compute(write_store(tmp_path_factory.mktemp("square"), *make_video(16)))
-    assert [segment.direction for segment in files.segments.values()] == [1, 1, 1, -1, -1]
+    assert [window.direction for window in files.passes.values()] == [1, 1, 1, -1, -1]
     return files
 
 
 @pytest.mark.parametrize("frame", [0, 15])
-def test_tracks_keep_their_point_through_all_segments_even_if_it_is_hidden(square, frame):
+def test_tracks_keep_their_point_through_all_windows_even_if_it_is_hidden(square, frame):
     tracks, times = square.read(range(16)), np.arange(16)
     tracks = tracks.subset(tracks.confidence[:, frame] > 0.8)
     queries = np.insert(2 * tracks.xy[:, frame].numpy()[:, ::-1], 0, frame, axis=1)
@@ -45,7 +45,7 @@ def test_tracks_keep_their_point_through_all_segments_even_if_it_is_hidden(squar
     right = (length(tracks.xy.numpy() - truth) < 1) & tracks.is_confident.numpy()
     end, boundaries = (
         15 - frame,
-        [segment.own.start for segment in map(square.segments.get, (1, 2))],
+        [window.own.start for window in map(square.passes.get, (1, 2))],
     )
     hidden = visible[:, end] & ~visible[:, boundaries].all(1)
     assert right[visible[:, end], end].mean() > 0.8
@@ -74,9 +74,9 @@ def test_tracks_start_only_where_the_view_reveals_something(write_store, tmp_pat
 def test_the_tracks_that_have_been_gone_for_longest_make_room(write_store, tmp_path):
     store = write_pan(write_store, tmp_path, 40, 6)
     files = compute(store, "sampling.tracker=chains", "sampling.num_tracks=60")
-    first, last = (files.files.read(k).tracks for k in (0, len(files.segments) // 2))
+    first, last = (files.files.read(k).tracks for k in (0, len(files.passes) // 2))
     assert not np.isin(first.ids, last.ids).any() and last.is_confident.sum() > 20
-    assert np.isin(last.ids, files.files.read(len(files.segments) // 2 - 1).tracks.ids).sum() == 60
+    assert np.isin(last.ids, files.files.read(len(files.passes) // 2 - 1).tracks.ids).sum() == 60
 
 
 def test_every_track_is_certain_at_its_seed_and_nowhere_else(square):
@@ -95,7 +95,7 @@ def test_a_doubtful_track_stays_doubtful_across_a_boundary(
     pairs = [tuple(pair) for pair in schedule_pairs(56, "log", 1).tolist()]
     flows = {p: np.full((32, 48, 2), (p == (times[4], times[3]), 0), np.float32) for p in pairs}
     # Keep all seeds, so that the backward pass has tracks to continue.
-    monkeypatch.setattr("omni.correspondences.segments.find_uncovered", lambda t, *_: t >= 0)
+    monkeypatch.setattr("omni.correspondences.passes.find_uncovered", lambda t, *_: t >= 0)
     store = write_store(tmp_path, frames, pairs, flows)
     tracks = compute(store, "sampling.tracker=chains", "model.window=32", margin=20).read(range(56))
     tracks = tracks.select_frames(times.copy())
@@ -139,7 +139,7 @@ def test_each_window_is_reconstructed_once_and_threads_change_nothing(
     for threads in (1, 3):
         files = compute(write_store(tmp_path / str(threads), *make_video(16)), f"threads={threads}")
         results.append(
-            [files.files.read(segment.index).to_arrays() for segment in files.segments.values()]
+            [files.files.read(window.index).to_arrays() for window in files.passes.values()]
         )
         assert len(calls) == 3 * len(results)
     np.testing.assert_equal(*results)
