@@ -37,10 +37,7 @@ class StoreArray(Result):
     offsets: Sequence[int] | None = None
     scratch_bytes: int = 0
 
-    @property
-    def label(self) -> str:
-        """Its name in messages."""
-        return "the preprocessing"
+    label = "the preprocessing"
 
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         """Tell what the manifest lists, or else what an interrupted command has left."""

@@ -467,27 +467,25 @@ class Store:
 
         If it is packed or joined, the result is `LazyRows`.
         """
-        array = self._arrays.get(name)
-        if array is None and (rows := self._open_rows(name)) is not None:
-            array = cast(np.ndarray, rows)
-        if array is None:
-            path = self.file(name)
-            try:
-                array = np.load(path, mmap_mode="c", allow_pickle=False)
-            except Exception as error:  # a hostile header can fail anywhere in numpy's parser
-                reason = short_reason(error)
-                raise DamagedError(
-                    f"{path} cannot be read ({reason}): run `omni preprocess` again"
-                ) from None
-        return self._arrays.setdefault(name, array)
+        if (array := self._arrays.get(name)) is None:
+            array = self._arrays.setdefault(name, cast(np.ndarray, self._open_array(name)))
+        return array
 
-    def _open_rows(self, name: str) -> LazyRows | None:
+    def _open_array(self, name: str) -> np.ndarray | LazyRows:
         record = self.manifest["stages"].get(name, {})
         if shape := record.get("shape"):
             dtype = record["dtype"]
             load = partial(self.packed.read, name, record["key"], shape=shape[1:], dtype=dtype)
             return LazyRows(shape, dtype, load)
-        return self.spans.open_rows(name) if name in self.spans.stages else None
+        if name in self.spans.stages:
+            return self.spans.open_rows(name)
+        path = self.file(name)
+        try:
+            return np.load(path, mmap_mode="c", allow_pickle=False)
+        except Exception as error:  # a hostile header can fail anywhere in numpy's parser
+            raise DamagedError(
+                f"{path} cannot be read ({short_reason(error)}): run `omni preprocess` again"
+            ) from None
 
     @property
     def frames(self) -> np.ndarray:

@@ -25,15 +25,12 @@ log = logging.getLogger(__name__)
 class _Summary(Result):
     """The entry, or a summary without the fit that `spares` the entry of the run's valid fit."""
 
+    label = "the summary"
     is_read_by_queries = False
 
     def __init__(self, spares: bool = False):
         self._spares = spares
         self._unsaved: dict[str, Any] = {}
-
-    @property
-    def label(self) -> str:
-        return "the summary"
 
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         recorded = "" if self._spares else _read_entry(read_report(job.store.run)).get("key", "")

@@ -135,6 +135,7 @@ class _Run:
         self.audits: list[Audit] = []
 
     def complete(self) -> None:
+        select = partial(self._work.recording.select_labels, labels=self._job.labels)
         with (
             self._open_executor() as executor,
             progress_bar("frames", self._spans[-1].stop, unit="frames") as self._bar,
@@ -151,9 +152,7 @@ class _Run:
                 free = [task for task, needs in waiting.items() if self._done.issuperset(needs)]
                 for task in free:
                     del waiting[task]
-                    is_needed = self._work.is_needed(
-                        task, self._select_labels(task), self._job.memo
-                    )
+                    is_needed = self._work.is_needed(task, select(task.span), self._job.memo)
                     (ready.append if is_needed else self._done.add)(task)
                 if self._done.intersection(free):
                     continue
@@ -164,7 +163,7 @@ class _Run:
                     task = ready.pop()
                     bookmark = self._bookmark if task.kind == "tracks" else None
                     threads = self._count_threads(task, busy)
-                    arguments = task, self._select_labels(task), bookmark, threads
+                    arguments = task, select(task.span), bookmark, threads
                     if executor is None:
                         self._finish(task, self._work.run(*arguments))
                         break
@@ -199,9 +198,6 @@ class _Run:
             return 0
         is_urgent = task.is_serial and self._jobs > 2
         return count_cores() if is_urgent else math.ceil(count_cores() / busy)
-
-    def _select_labels(self, task: SpanTask) -> dict | None:
-        return self._work.recording.select_labels(task.span, self._job.labels)
 
     def _finish(self, task: SpanTask, outcome: Outcome) -> None:
         self._done.add(task)

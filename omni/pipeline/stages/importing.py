@@ -28,9 +28,7 @@ class _Matches(Result):
 
     is_void: bool
 
-    @property
-    def label(self) -> str:
-        return "the imported tracks"
+    label = "the imported tracks"
 
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         if checksum := job.store.keys[stage.name]:

@@ -20,9 +20,7 @@ __all__ = ["plan_fit", "plan_long_tracks"]
 
 
 class _LongTracks(Result):
-    @property
-    def label(self) -> str:
-        return "the long tracks"
+    label = "the long tracks"
 
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         if (stored := read_first_key(job.paths.long_tracks)) is None:
@@ -50,9 +48,7 @@ class _LongTracks(Result):
 
 
 class _Fit(Result):
-    @property
-    def label(self) -> str:
-        return "the fit"
+    label = "the fit"
 
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         paths = job.paths

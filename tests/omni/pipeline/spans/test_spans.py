@@ -15,6 +15,8 @@ import omni
 from omni.errors import OmniError
 from omni.io.video.source import open_video
 from omni.pipeline import preprocess_video
+from omni.pipeline.motion.correspondences import compute_long_tracks
+from omni.pipeline.motion.fitting import fit_field
 from omni.pipeline.outputs.preview_files import renew_previews
 from omni.pipeline.spans.restoring import _evict_at_exit, measure_folder
 from omni.pipeline.spans.tasks import SpanTask, Work
@@ -379,3 +381,22 @@ def test_applications_work_across_spans(copied, command, monkeypatch):
     if "--dense" in command:
         tracks = omni.Tracks.load("dense.npz")
         assert np.median(measure_errors(tracks)[:, -1][tracks.visible[:, -1]]) < 0.3
+
+
+@pytest.mark.slow
+def test_workers_complete_the_spans_of_a_preprocessed_video(tmp_path, monkeypatch):
+    """This is how imported tracks, which need the flow of all spans first, reach both stages."""
+    frames = make_frames()
+    frames[14:20] = 255 - frames[14:20, ::-1] // 2  # a cutaway, so that a span has two shots
+    folder = process(frames, tmp_path / "tasks", command=omni.optimize).folder
+    run = omni.load(shutil.copytree(folder, tmp_path / "workers"))
+    assert run.store.shots.any()
+    for path in (run.paths.long_tracks, run.paths.windows):
+        shutil.rmtree(path)
+    monkeypatch.setattr("omni.pipeline.motion.workers._count_jobs", lambda n, _: min(n, 2))
+    compute_long_tracks(run.store, run.config)
+    fit_field(run.store, run.config)
+    queries = QUERIES + 1  # whose tracks are not stored
+    np.testing.assert_equal(
+        omni.load(run.folder).tracks(queries).arrays, omni.load(folder).tracks(queries).arrays
+    )
