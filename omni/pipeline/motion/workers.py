@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from functools import lru_cache, partial
 from typing import Any
 
@@ -109,7 +110,7 @@ def _reuse_workers(jobs: int, threads: int) -> ProcessExecutor:
 def _process_window(task: WindowTask, store: Store, device: str, owner: Any, index: int) -> None:
     """Run a task in any process, under the lock that `owner` holds on the run."""
     with borrow_lock(store.run, owner), see_work_in_progress(), as_task():
-        task(store, choose_device(device), index)
+        task(copy(store), choose_device(device), index)  # whose mapped arrays end with the task
 
 
 def _count_jobs(pending: int, window_bytes: int) -> int:
