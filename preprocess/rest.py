@@ -1,4 +1,7 @@
-"""Test whether a plain area rests in the image, before any step assumes so.
+"""Test whether a plain area rests, before any step assumes so.
+
+Static backgrounds, overlays, flat regions and static surfaces all yield to this test. If they are
+assumed to move with the camera, it is given images in which they would rest.
 
 The grain of such an area can be far weaker than the noise of a pixel. Its cross-correlation from
 frame to frame is therefore summed over several frames, first in each window, and then over the
@@ -23,7 +26,7 @@ from scipy import fft
 from omni.geometry.labels import dilate_square, erode_square, measure_components
 from omni.runtime.threads import locked_cache
 
-__all__ = ["RestTest"]
+__all__ = ["GRAIN_SIDE", "SERIES_PAIRS", "RestTest", "find_moving_grain"]
 
 STRIDES = 1, 4, 16
 """Frame gaps that are compared. The longer ones reveal creep."""
@@ -72,7 +75,7 @@ class RestTest:
     def __init__(self, frames: np.ndarray):
         self.frames = frames
         self._test_series = locked_cache(
-            lambda series: _find_moving_grain([frames[t] for t in series]), 4 * len(STRIDES)
+            lambda series: find_moving_grain([frames[t] for t in series]), 4 * len(STRIDES)
         )
 
     def find_motion(self, t: int) -> np.ndarray:
@@ -89,7 +92,7 @@ class RestTest:
         return range(start, min(start + span + 1, count), stride)
 
 
-def _find_moving_grain(images: Sequence[np.ndarray]) -> np.ndarray:
+def find_moving_grain(images: Sequence[np.ndarray]) -> np.ndarray:
     """Return the pixels `(h, w)` of the plain areas whose grain moves along a series of frames."""
     moving = np.zeros(images[0].shape[:2], bool)
     if len(images) < 2:

@@ -127,6 +127,8 @@ class FlowConfig:
     around what changes. Switch it off for very faint, slow motion."""
     detect_overlays: Annotated[StrictBool, Switch("Overlays")] = True
     """Treat uniform regions that never change as bars or logos, which rest and hide the scene."""
+    pool_noise: Annotated[StrictBool, Switch("Noisy frames")] = True
+    """Give very noisy frames one affine motion, wherever it matches them as well as flow does."""
 
 
 @settings_section("descriptors.")

@@ -16,7 +16,7 @@ def list_preprocessing() -> list[Stage]:
     return [stage for stage in list_stages() if stage.is_preprocessing]
 
 
-REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
+REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays", "pool_noise"
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace", "span"
@@ -166,7 +166,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, APPEARANCE, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=17,
+    version=18,
     indirect_inputs=(GLOBAL_MOTION, STRUCTURE),
     plan="omni.pipeline.stages.optimization:plan_long_tracks",
     title="long tracks",
@@ -187,7 +187,7 @@ QUERIES = Recipe(
     "queries",
     (*QUERY_INPUTS, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
-    version=13,
+    version=14,
 )
 FITTED_QUERIES = Recipe("fitted_queries", (QUERIES, FIT), ("output.source",))
 

@@ -31,14 +31,13 @@ VISIBLE_PROBABILITY = 0.5
 class TrackEstimate(ArrayRecord):
     """Tracks on their way from a tracker to `omni.tracking.result.finish_tracks`.
 
-    Until `omni.tracking.errors.verdict.judge_tracks` has seen them, visibility, confidence, `lost`
-    and sigma are provisional: they only weight the later steps.
+    Until `omni.tracking.errors.verdict.judge_tracks` has seen them, visibility, `lost` and sigma
+    are provisional: they only weight the later steps. The confidence follows from these three.
 
     Attributes:
         xy: (N, F, 2) positions.
         jacobian: (N, F, 2, 2) their derivatives by the position of the query.
         visibility: (N, F) probability that nothing covers these positions.
-        confidence: (N, F) probability that, moreover, they are right.
         lost: (N, F) mask of the positions that probably do not belong to the point at all.
         sigma: (N, F) size of the error ellipse; see `omni.geometry.covariance`.
         aspect: (N, F) its aspect ratio.
@@ -51,7 +50,6 @@ class TrackEstimate(ArrayRecord):
     xy: Tensor
     jacobian: Tensor
     visibility: Tensor
-    confidence: Tensor
     lost: Tensor
     sigma: Tensor
     aspect: Tensor
@@ -72,7 +70,6 @@ class TrackEstimate(ArrayRecord):
             xy=xy,
             jacobian=torch.eye(2, device=xy.device).expand(*sigma.shape, 2, 2),
             visibility=visibility,
-            confidence=visibility.clone(),
             lost=torch.zeros_like(sigma, dtype=torch.bool),
             sigma=sigma,
             aspect=torch.ones_like(sigma),

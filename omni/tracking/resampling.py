@@ -55,7 +55,6 @@ class Resampler:
             tracks.select_times(self._nearest),
             xy=self.resample_positions(tracks.xy),
             visibility=tracks.visibility @ self._linear.T,
-            confidence=tracks.confidence @ self._linear.T,
             sigma=tracks.sigma @ self._linear.T,
             aspect=tracks.aspect @ self._linear.T,
             correlation=tracks.correlation @ self._linear.T,

@@ -14,7 +14,8 @@ from torch import Tensor
 
 from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.sources import Trait, has_trait
-from omni.geometry.coords import Array
+from omni.geometry.coords import Array, tolerance_scale
+from omni.tracking.errors.distribution import compute_confidence
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 
 __all__ = ["TrackResult", "finish_tracks", "limit_sigma"]
@@ -70,13 +71,14 @@ def finish_tracks(
     visibility = torch.where(
         lost, tracks.visibility.clamp(max=VISIBLE_PROBABILITY), tracks.visibility
     )
+    sigma = tracks.sigma.masked_fill(at_query, 0)
     return TrackResult(
         xy=tracks.xy,
         visible=tracks.visible,
         visibility=visibility,
-        confidence=~lost * tracks.confidence.masked_fill(at_query, 1).minimum(visibility),
+        confidence=~lost * compute_confidence(visibility, sigma / tolerance_scale(size)),
         lost=lost & (visibility > 0),
-        sigma=tracks.sigma.masked_fill(at_query, 0).clamp_(MIN_SIGMA_PX, limit_sigma(size)),
+        sigma=sigma.clamp_(MIN_SIGMA_PX, limit_sigma(size)),
         aspect=tracks.aspect.masked_fill(is_round, 1),
         correlation=tracks.correlation.masked_fill(is_round, 0),
         source=tracks.source,

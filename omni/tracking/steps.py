@@ -33,7 +33,7 @@ from torch import Tensor
 
 from omni.config import TrackingConfig
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX
-from omni.correspondences.sources import Trait, has_trait
+from omni.correspondences.sources import IMPORTED, Trait, has_trait
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
@@ -120,14 +120,12 @@ class QuerySteps[TrackerState: ArrayRecord]:
         # 1 to 4. Find the positions, and the evidence about them.
         evidence = self.gather_evidence(points, window, frames, check_appearance)
 
-        # 5. Turn it into sigma, confidence and visibility.
+        # 5. Turn it into sigma and visibility, from which the confidence follows.
         model = load_error_model(self.tracker.device)
-        # The model does not know that another tracker may have confirmed a change of appearance.
-        may_hide = check_appearance and self.settings.color_check and self.rules.matches is None
 
         def judge(batch: Evidence) -> TrackEstimate:
             prediction = model(model.stack(self.describe(batch, window, frames)))
-            return judge_tracks(prediction, batch.tracks, batch.checks, self._scale, may_hide)
+            return judge_tracks(prediction, batch.tracks, batch.checks, self._scale)
 
         tracks = evidence.map_batches(
             judge, JUDGED_POSITIONS[self.tracker.device.type] // len(frames)
@@ -351,8 +349,15 @@ class QuerySteps[TrackerState: ArrayRecord]:
         checks.camera_distance = (tracks.xy - self._upload(with_camera)).norm(dim=-1)
         if settings.membership:
             checks.is_off_object = self.rules.check_membership(origins, frames, tracks)
-        if check_appearance and settings.color_check:
-            checks.is_contradicted = self.rules.check_colors(origins, frames, tracks)
+        if not (check_appearance and settings.color_check):
+            checks.is_excused.fill_(True)
+        else:
+            # The model does not know that another tracker can confirm a change of appearance.
+            checks.is_excused = self.rules.find_confirmed(origins, frames, tracks.xy)
+            checks.is_excused |= tracks.source[..., 0] == IMPORTED
+            checks.is_contradicted = self.rules.check_colors(
+                origins, frames, tracks, checks.is_excused
+            )
             if self.refiner is not None:
                 checks.is_missing = check_details(
                     self.refiner.frames,

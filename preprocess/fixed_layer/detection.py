@@ -5,7 +5,8 @@ moves. Three things tell it from a layer that should be removed:
 
 - Ground has coarse structure too, which the motion leaves unexplained.
 - Ground with nothing but grain, such as sand, is brighter where the light is. The offsets of a
-  sensor are not. Dots and wires are, but they are sparse or regular.
+  sensor are not. Its gains are, but they come with offsets of whole rows or columns. Dots and wires
+  are too, but they are sparse or regular.
 - So are tiles. But light has one color, whereas a scene has many, unless the video is gray.
 """
 
@@ -72,6 +73,9 @@ MIN_REPETITION = 0.3
 MIN_PERIOD_PX = 3
 """Shift up to which any detail may correlate with itself."""
 
+MIN_STRIPE_RATIO = 6.0
+"""Energy of the detail that whole rows or columns share, relative to what grain has by chance."""
+
 MIN_SATURATION_GRAY_LEVELS = 3.0
 """Mean difference between the channels from which a video has color."""
 
@@ -132,9 +136,11 @@ def detect_layers(video: VideoSource) -> Layers:
         return Layers.ONE
     if coarse_ratio > MAX_COARSE_RATIO:
         return Layers.DOUBTFUL
-    may_be_lit = modulation > MAX_MODULATION and (
-        _is_grain(extract_detail(mean)) or _keeps_hue(images)
-    )
+    if modulation <= MAX_MODULATION:
+        return Layers.FIXED
+
+    detail = extract_detail(mean)
+    may_be_lit = not _has_stripes(detail) if _is_grain(detail) else _keeps_hue(images)
     return Layers.DOUBTFUL if may_be_lit else Layers.FIXED
 
 
@@ -188,6 +194,16 @@ def _is_grain(detail: np.ndarray) -> bool:
     # Stripes repeat along themselves at every distance, and a mesh at its period.
     repetition = correlation[np.hypot(rows[:, None], columns) > MIN_PERIOD_PX].max()
     return bool(kurtosis < MIN_SPARSE_KURTOSIS and repetition < MIN_REPETITION * correlation[0, 0])
+
+
+def _has_stripes(detail: np.ndarray) -> bool:
+    """Return whether most rows or columns of a grain (h, w) have an offset, as a sensor's do."""
+    for lines in detail, detail.T:
+        # The median ignores a few edges of the scene. The next frequencies show the grain's share.
+        energy = np.median(np.abs(fft.rfft(lines)[:, :8]) ** 2, 0)
+        if energy[0] > MIN_STRIPE_RATIO * energy[2:].mean():
+            return True
+    return False
 
 
 def _keeps_hue(images: Sequence[np.ndarray]) -> bool:

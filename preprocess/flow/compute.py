@@ -18,6 +18,7 @@ from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.lighting import MovingLight, match_lighting
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import CACHED_FRAMES, composition_path, order_pairs
+from omni.preprocess.flow.pooling import NoisyFrames
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
 from omni.preprocess.flow.raft import RaftFlow, RaftFrame
 from omni.preprocess.flow.remote import RemoteFlow
@@ -50,6 +51,7 @@ class FlowWriter:
         jumps: Jumps of the camera, across which the flow starts from an alignment.
         background: Static pixels, whose flow is set to zero.
         light: Tells which pairs need the same light.
+        noise: If given, it pools the flow of noisy frames.
         num_known: Number of leading pairs that the stage holds already.
 
     Attributes:
@@ -68,6 +70,7 @@ class FlowWriter:
         jumps: Jumps,
         background: StaticBackground,
         light: MovingLight,
+        noise: NoisyFrames | None,
         num_known: int = 0,
     ):
         self._stage = stage
@@ -77,6 +80,7 @@ class FlowWriter:
         self._jumps = jumps
         self._background = background
         self._light = light
+        self._noise = noise
         counted = key_frames.searchsorted(pairs)
         self._flow = PairMaps(stage.arrays["flow"], counted, size)
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
@@ -175,9 +179,10 @@ class FlowWriter:
             estimated = estimate(group, initial)
             for k, composed, values in zip(group, initial, estimated, strict=True):
                 source, target = pairs[k].tolist()
-                stored = self._background.zero_static_flow(
-                    source, target, resize_flow(values, self._size)
-                )
+                stored = resize_flow(values, self._size)
+                if self._noise is not None:
+                    stored = self._noise.pool(source, target, stored)
+                stored = self._background.zero_static_flow(source, target, stored)
                 if outlines is not None and outlines.has_regions(source):
                     guess = stored
                     if composed is not None:

@@ -23,7 +23,7 @@ from omni.preprocess.surfaces.outlines import trace_outline
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
 
-__all__ = ["SurfaceJudge"]
+__all__ = ["MAX_MOVING_TEXTURE_FRACTION", "SurfaceJudge"]
 
 NEIGHBOR_DISTANCE_PX = 8
 """Distance from the outline at which flow is that of the neighbor."""

@@ -133,6 +133,15 @@ def test_ground_under_hard_light_is_no_fixed_layer(tmp_path, sigma):
     assert detect_layers(video) is not Layers.FIXED
 
 
+@pytest.mark.parametrize("offsets", ["rows", "columns", None])
+def test_uneven_gains_are_told_from_lit_grain_by_the_offsets_of_lines(tmp_path, offsets):
+    scene = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(8, 1, 2)])
+    shape = {"rows": (SIZE[0], 1), "columns": SIZE[1]}.get(offsets)
+    stripes = np.random.default_rng(4).normal(0, 2, shape) if shape else 0
+    video = record(tmp_path, scene * (1 + PATTERNS["pixels"] / 100) + stripes)
+    assert detect_layers(video) is (Layers.FIXED if offsets else Layers.DOUBTFUL)
+
+
 def test_bright_dots_are_filled_in_although_they_outweigh_a_soft_scene(tmp_path):
     scene = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(6)])
     dots = cv2.GaussianBlur(np.float32(np.random.default_rng(2).random(SIZE) < 0.018), (0, 0), 0.9)

@@ -1,7 +1,8 @@
 """The paths of the points on plain, static surfaces, which optical flow cannot measure.
 
 `omni.preprocess.surfaces` has labeled these surfaces, and `planes` estimates their motion. A
-surface for which that fails, because it is curved or slides very slowly, is not used.
+surface for which that fails, because it is curved or slides very slowly, is not used. Nor is one
+whose grain moves otherwise, as that of a seeded fluid does.
 
 Shapes: N points, T frames. Positions are in processing pixels.
 """
@@ -17,8 +18,10 @@ from omni.correspondences.scene.patches import read_bare_surfaces
 from omni.correspondences.scene.planes import PlaneMotion, estimate_plane_motion
 from omni.correspondences.scene.reconstruction import Reconstruction
 from omni.correspondences.texture import MaskedTexture
-from omni.geometry.coords import locate_pixels
+from omni.geometry.coords import locate_pixels, pixel_centers, remap_image
 from omni.geometry.records import ArrayRecord
+from omni.preprocess.rest import SERIES_PAIRS, find_moving_grain
+from omni.preprocess.surfaces.judgment import MAX_MOVING_TEXTURE_FRACTION
 from omni.runtime.threads import locked_property
 from omni.storage.store import Store
 
@@ -58,7 +61,7 @@ class StaticSurfaces:
         for label in np.unique(self._labels[self._labels > 0]).tolist():
             masks = self._labels == label
             motion = estimate_plane_motion(Landmarks(store, graph, masks), reconstruction)
-            if motion is None:
+            if motion is None or _has_moving_grain(store.frames, masks, motion):
                 self._labels[masks] = 0
             else:
                 self._motions[label] = motion
@@ -91,3 +94,15 @@ class StaticSurfaces:
     def texture(self) -> MaskedTexture:
         """Texture within the masks of the surfaces."""
         return MaskedTexture(self._store.frames, self._labels > 0)
+
+
+def _has_moving_grain(frames: np.ndarray, masks: np.ndarray, motion: PlaneMotion) -> bool:
+    """Return whether uint8 frames (T, h, w, 3) refute the motion of a surface's masks (T, h, w)."""
+    t = int(masks.sum((1, 2)).argmax())
+    start = max(0, min(t - SERIES_PAIRS // 2, len(frames) - 1 - SERIES_PAIRS))
+    series = np.arange(start, min(start + SERIES_PAIRS + 1, len(frames)))
+    pixels = pixel_centers(motion.size).reshape(-1, 2)
+    paths = motion.move(FrameQueries(np.full(len(pixels), t), pixels), series)
+    maps = paths.swapaxes(0, 1).reshape(len(series), *motion.size, 2)
+    aligned = [remap_image(np.asarray(frames[k]), xy) for k, xy in zip(series, maps, strict=True)]
+    return bool(find_moving_grain(aligned)[masks[t]].mean() > MAX_MOVING_TEXTURE_FRACTION)

@@ -67,8 +67,7 @@ class PixelBlend:
         # A corner that has left the frame says nothing about the visibility of a pixel within it,
         # and an occluded one says little about its error.
         is_observable = nodes.visibility > 0
-        shares = [nodes.visibility, nodes.confidence, nodes.lost]
-        visibility, confidence, lost = self._average(shares, is_observable, sources)
+        visibility, lost = self._average([nodes.visibility, nodes.lost], is_observable, sources)
         visibility *= inside(xy, self._motion.size)
         lost = lost > MAX_LOST_WEIGHT
         (sigma,) = self._average([nodes.sigma], nodes.visibility.maximum(nodes.lost), sources)
@@ -76,7 +75,6 @@ class PixelBlend:
         tracks = TrackEstimate(
             xy=xy,
             visibility=visibility,
-            confidence=confidence,
             lost=lost,
             sigma=sigma,
             aspect=nodes.aspect.index_select(0, self.anchor),

@@ -18,7 +18,7 @@ from omni.storage.store import Store
 from omni.tracking.edits.edit import Edit, EditKind, Query
 from omni.tracking.edits.identity import is_split, is_split_off, list_edited_queries, match_query
 from omni.tracking.edits.pins import PinnedTrack
-from omni.tracking.visibility.rules import set_visible
+from omni.tracking.visibility.rules import set_visible, update_confidence
 
 __all__ = ["Corrections", "compute_review_priority"]
 
@@ -172,12 +172,10 @@ def _apply_visibility_edits(tracks: Tracks, edits: Sequence[Edit], store: Store)
     for row, values in declared.items():
         track = tracks.subset(slice(row, row + 1))  # a view
         shown = (values == 1) & store.region.contains(track.tracks)
-        # To say that a point is visible does not make its position more accurate.
-        was_visible = shown & track.visible
-        accuracy = track.confidence[was_visible] / track.visibility[was_visible]
         set_visible(track, shown, True)
-        track.confidence[was_visible] = accuracy.clip(max=1)
         set_visible(track, (values == 0)[None], False)
+        # To say that a point is visible does not make its position more accurate.
+        update_confidence(track, store.region)
 
 
 def _apply_endings(tracks: Tracks, edits: Sequence[Edit]) -> None:

@@ -31,7 +31,7 @@ from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
 from omni.tracking.edits.reuse import NUM_COLUMNS, TrackCache, pack_track, unpack_track
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.visibility.rules import hide_outside
+from omni.tracking.visibility.rules import hide_outside, update_confidence
 
 __all__ = ["PinnedTrack", "map_stretches", "track_through_pins"]
 
@@ -64,7 +64,7 @@ EXPLAINED_SIGMAS = 3.0
 PATH_SIGMA_PX = 2.0
 """Error of the sum of the steps between two keypoints, at a 256 px short side."""
 
-VERSION = 2
+VERSION = 3
 """Part of the key of a stored stretch. Raise it whenever this module computes another result."""
 
 
@@ -225,6 +225,7 @@ def join_at_pins(tracks: Tracks, region: Region) -> Stretch:
     arrays["sigma"][0, :-1] = np.hypot(arrays["sigma"][0, :-1], moved / EXPLAINED_SIGMAS)
     arrays["tracks"][0, :-1] = path
     joined = replace(tracks.subset(slice(1)), **arrays)
+    update_confidence(joined, region)
     hide_outside(joined, region)
     return Stretch(joined, rows == 1, np.r_[False, own_fraction[:-1] < 0.5, False])
 

@@ -34,6 +34,8 @@ class Checks(ArrayRecord):
         is_off_object: (N, F) mask of the positions that the masks put off their query's object.
         is_contradicted: (N, F) mask of the positions whose colors contradict their query.
         is_missing: (N, F) mask of those at which the original frames lack its detail.
+        is_excused: (N, F) mask of those whose appearance must not speak against them, as where
+            another tracker confirms them.
     """
 
     ambiguity: Tensor
@@ -41,6 +43,7 @@ class Checks(ArrayRecord):
     is_off_object: Tensor
     is_contradicted: Tensor
     is_missing: Tensor
+    is_excused: Tensor
 
     @property
     def has_other_appearance(self) -> Tensor:
@@ -50,7 +53,7 @@ class Checks(ArrayRecord):
     @classmethod
     def make_empty(cls, tracks: TrackEstimate) -> Self:
         """Create the results of checks that have found nothing against some tracks."""
-        passed = (torch.zeros_like(tracks.lost) for _ in range(3))
+        passed = (torch.zeros_like(tracks.lost) for _ in range(4))
         return cls(torch.zeros_like(tracks.sigma), torch.zeros_like(tracks.sigma), *passed)
 
 

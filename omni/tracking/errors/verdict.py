@@ -1,6 +1,6 @@
-"""Turn the evidence about the positions of a query into their sigma, confidence and visibility.
+"""Turn the evidence about the positions of a query into their sigma and visibility.
 
-Sigma has one meaning: 90% of the Euclidean errors are within 2 sigma.
+The confidence follows from these two; see `distribution`.
 
 Visibility is first decided without the model, by the tracker's support and the checks. The model
 overrules that only where it is sure, because alone it hides much of any footage that is unlike its
@@ -53,16 +53,15 @@ def apply_checks(tracks: TrackEstimate, checks: Checks) -> TrackEstimate:
 
 
 def judge_tracks(
-    prediction: Prediction, tracks: TrackEstimate, checks: Checks, scale: float, may_hide: bool
+    prediction: Prediction, tracks: TrackEstimate, checks: Checks, scale: float
 ) -> TrackEstimate:
-    """Return tracks (N, F) with the sigma and the confidence that omni reports.
+    """Return tracks (N, F) with the sigma and the visibility that omni reports.
 
     Args:
         prediction: Output of the error model for their positions, in row-major order.
         tracks: Result of `apply_checks`.
         checks: The results of these checks.
         scale: Result of `tolerance_scale`.
-        may_hide: Whether the model may hide a position that is provisionally visible.
     """
     prediction = Prediction(*(values.view_as(tracks.sigma) for values in prediction))
     real_sigma = REAL_SIGMA_FACTOR * prediction.sigma**REAL_SIGMA_EXPONENT
@@ -77,16 +76,16 @@ def judge_tracks(
     # A match was chosen for its likeness, which therefore cannot tell it from a look-alike.
     may_show = ~is_refuted & ~has_trait(tracks.source[..., 0], Trait.MATCHED)
     visibility = torch.maximum(tracks.visibility, confidence * may_show)
-    if may_hide:
-        limit = prediction.confidence * (VISIBLE_PROBABILITY / MIN_VISIBLE_CONFIDENCE)
-        visibility = visibility.minimum(limit.clamp(min=MIN_VISIBILITY))
+    limit = prediction.confidence * (VISIBLE_PROBABILITY / MIN_VISIBLE_CONFIDENCE)
+    visibility = visibility.minimum(
+        limit.clamp(min=MIN_VISIBILITY).masked_fill(checks.is_excused, 1)
+    )
 
     # The ellipse has the shape of the measured error, and is round where others outweigh that.
     measured_share = (tracks.sigma / sigma).clamp(max=1)
     return replace(
         tracks,
         visibility=visibility,
-        confidence=confidence,
         sigma=sigma,
         aspect=tracks.aspect**measured_share,
         correlation=tracks.correlation * measured_share,

@@ -290,7 +290,6 @@ class FusedTracker:
             xy=fused.xy,
             jacobian=tracks.jacobian,
             visibility=visibility,
-            confidence=visibility,
             lost=~self._find_reached(state, frames, tracks),
             sigma=sigma + MIN_SIGMA_PX,
             aspect=aspect,

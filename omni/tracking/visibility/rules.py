@@ -30,10 +30,18 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import locked_property
+from omni.tracking.errors.distribution import compute_confidence
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.result import limit_sigma
 
-__all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
+__all__ = [
+    "Origins",
+    "VisibilityRules",
+    "hide_outside",
+    "measure_elapsed",
+    "set_visible",
+    "update_confidence",
+]
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
@@ -94,16 +102,21 @@ class VisibilityRules:
         source = tracks.source[..., 0].cpu().numpy()
         return self._upload(self.scene.find_off_object(queries, frames, xy, source))
 
-    def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
+    def check_colors(
+        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate, is_excused: Tensor
+    ) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
-        tested = tracks.unverified & ~tracks.lost & self._is_observable(origins, frames, tracks.xy)
+        tested = tracks.unverified & ~tracks.lost & ~is_excused
+        tested &= self.is_observable(origins, frames, tracks.xy)
         is_assumed = has_trait(tracks.source[..., 0], Trait.ASSUMED)
-        return self._find_contradicted(origins, frames, tracks.xy, tested, is_assumed)
+        return self.colors.find_contradictions(
+            origins.frame, origins.xy, frames, tracks.xy, tested, is_assumed
+        )
 
     def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks at times (M,) that are visible at their query, but only if observable."""
         at_query = measure_elapsed(origins.time, times) == 0
-        observable = self._is_observable(origins, times, tracks.xy)
+        observable = self.is_observable(origins, times, tracks.xy)
         visibility = tracks.visibility.masked_fill(at_query, 1) * observable
         return replace(tracks, visibility=visibility, lost=tracks.lost & ~at_query)
 
@@ -138,8 +151,12 @@ class VisibilityRules:
             tested: (N, M) mask of the positions to test.
         """
         origins, positions = self._to_device(queries, xy)
-        contradicted = self._find_contradicted(origins, times, positions, self._upload(tested))
-        return contradicted.cpu().numpy()
+        frames = np.rint(times).astype(int)
+        suspects = self._upload(tested) & ~self.find_confirmed(origins, frames, positions)
+        found = self.colors.find_contradictions(
+            origins.frame, origins.xy, frames, positions, suspects
+        )
+        return found.cpu().numpy()
 
     def name_reasons(
         self, track: Tracks, unedited: Tracks, raw_visibility: np.ndarray, occluder: np.ndarray
@@ -168,38 +185,19 @@ class VisibilityRules:
         conditions = [*(mask[0] for mask in reasons.values()), raw_visibility < VISIBLE_PROBABILITY]
         return np.select(conditions, [*reasons, occlusion], "low confidence")
 
-    def _find_contradicted(
-        self,
-        origins: Origins,
-        times: np.ndarray,
-        xy: Tensor,
-        tested: Tensor,
-        is_assumed: Tensor | None = None,
-    ) -> Tensor:
-        """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
-        frames = np.rint(times).astype(int)
-        lost = self.colors.find_contradictions(
-            origins.frame, origins.xy, frames, xy, tested, is_assumed
-        )
-        if lost.any():  # otherwise, the imported tracks need not be verified
-            self._clear_confirmed(lost, origins, frames, xy)
-        return lost
-
-    def _clear_confirmed(
-        self, lost: Tensor, origins: Origins, frames: np.ndarray, xy: Tensor
-    ) -> None:
-        """Clear `lost` (N, M) in place where an imported track confirms a position (N, M, 2).
+    def find_confirmed(self, origins: Origins, frames: np.ndarray, xy: Tensor) -> Tensor:
+        """Return an (N, M) mask of the positions (N, M, 2) that an imported track confirms.
 
         The imported track nearest to the query must be visible and close in both frames.
         """
+        is_confirmed = xy.new_zeros(xy.shape[:2], dtype=torch.bool)
         matches = self._verified_matches
         if matches is None:
-            return
+            return is_confirmed
 
         radius = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size)
         query_frames = origins.frame
-        suspect = lost.any(1)
-        for t in query_frames[suspect].unique().tolist():
+        for t in query_frames.unique().tolist():
             seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
             if not len(seen):
                 continue
@@ -207,14 +205,15 @@ class VisibilityRules:
             match_xy = self._upload(self._region.to_processing(matches.tracks[cells]))
             match_visible = self._upload(matches.visible[cells])
 
-            rows = (suspect & (query_frames == t)).nonzero()[:, 0]
+            rows = (query_frames == t).nonzero()[:, 0]
             query_distance, nearest = torch.cdist(origins.xy[rows], match_xy[:, 0]).min(1)
             confirmed = (match_xy[nearest, 1:] - xy[rows]).norm(dim=-1) < radius
             confirmed &= match_visible[nearest, 1:]
             confirmed &= (query_distance < radius)[:, None]
-            lost[rows] &= ~confirmed
+            is_confirmed[rows] = confirmed
+        return is_confirmed
 
-    def _is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
+    def is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
         """Return an (N, M) mask of the positions (N, M, 2) that rule 3 does not hide."""
         unobservable = self._find_unobservable(origins, times, xy)
         return ~torch.stack(list(unobservable.values())).any(0)
@@ -269,6 +268,12 @@ def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
     tracks.visibility[mask] = visible
     tracks.confidence[mask] = visible
     tracks.lost[mask] = False
+
+
+def update_confidence(tracks: Tracks, region: Region) -> None:
+    """Derive in place the confidence of tracks whose visibility or sigma has been changed."""
+    sigma = tracks.sigma * (region.scale / tolerance_scale(region.size))
+    tracks.confidence[:] = ~tracks.lost * compute_confidence(tracks.visibility, sigma)
 
 
 def hide_outside(tracks: Tracks, region: Region) -> None:

@@ -16,6 +16,7 @@ FIRST_AFFECTED = {
     "flow.fill_flat_regions": "flow",
     "flow.zero_static_background": "flow",
     "flow.detect_overlays": "flow",
+    "flow.pool_noise": "flow",
     "objects.static_surfaces": "surfaces",
     "objects.cutouts": "cutouts",
     "tracking.static_scene": "long_tracks",

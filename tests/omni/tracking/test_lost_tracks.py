@@ -176,6 +176,13 @@ def test_imported_track_confirms_a_change_of_appearance(store, predictor):
     assert make_predictor(store, matches=other).tracks(QUERIES).visible.all()
 
 
+def test_an_imported_track_elsewhere_changes_no_verdict(store, predictor):
+    other = predictor.tracks(np.float32([(0, 5, 5)]))
+    alone, beside = predictor.tracks(QUERIES), make_predictor(store, matches=other).tracks(QUERIES)
+    assert not alone.visible.all()
+    np.testing.assert_allclose(beside.visibility, alone.visibility, atol=0.01)
+
+
 CHANGES = {
     "exposure": lambda frame: 0.4 * frame,
     "flash": lambda frame: frame + 90,

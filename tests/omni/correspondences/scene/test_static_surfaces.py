@@ -1,5 +1,6 @@
 """The paths of the points within the mask of a static surface."""
 
+import cv2
 import numpy as np
 import pytest
 import torch
@@ -55,6 +56,23 @@ def test_motion_that_texture_shows_wins_over_the_mask(tmp_path, speed):
 def add_noise(frames):
     noise = np.random.default_rng(0).normal(0, 0.7, frames.shape)
     return np.rint(frames + noise).clip(0, 255).astype(np.uint8)
+
+
+@pytest.mark.parametrize("speed", [0, 2])
+def test_a_faint_grain_that_flows_past_a_fixed_outline_is_no_static_surface(tmp_path, speed):
+    grain = cv2.GaussianBlur(np.random.default_rng(1).normal(size=SIZE), (0, 0), 0.7)
+    frames = pan(NUM_FRAMES, 0, 0)[..., None].repeat(3, -1)
+    masks = np.zeros(frames.shape[:3], bool)
+    masks[:, 16:80, 12:116] = True
+    for t, mask in enumerate(masks):
+        frames[t, mask] = 120 + 2.5 * np.roll(grain, speed * t, 1)[mask, None]
+    store = preprocess_table(tmp_path, Table(add_noise(frames), masks))
+    label_as_static(store, masks)
+    tracks = track(store, [(30, 40), (40, 56)])
+    surface = SceneAnalysis(store).static_surfaces.look_up(np.array(0), np.array([30, 40]))
+    assert bool(surface) == (speed == 0)
+    travel = tracks.xy[:, 4, 0] - tracks.xy[:, 0, 0]
+    assert travel == pytest.approx(4 * speed, abs=1)
 
 
 @pytest.mark.parametrize("camera", [0, 2])

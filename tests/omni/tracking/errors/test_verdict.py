@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from scipy.stats import multivariate_t
 
 from omni.correspondences import verdict as long_tracks
 from omni.correspondences.interface import Selection
@@ -11,6 +12,7 @@ from omni.tracking.errors.evidence import Checks
 from omni.tracking.errors.model import Prediction
 from omni.tracking.errors.verdict import apply_checks, judge_tracks
 from omni.tracking.interface import TrackEstimate
+from omni.tracking.result import finish_tracks
 
 
 @pytest.mark.parametrize(
@@ -45,10 +47,12 @@ def judge(visibility, confidence, finding=None, sigma=1.0, guess_sigma=0.0, may_
     tracks = TrackEstimate.from_positions(torch.zeros(1, 1, 2), visibility * ones, 2 * ones)
     tracks.aspect[:], tracks.correlation[:] = 2, 0.5
     checks = Checks.make_empty(tracks)
+    checks.is_excused[:] = not may_hide
     if finding:
         getattr(checks, finding)[:] = True
     prediction = Prediction(*torch.tensor([[sigma], [confidence], [guess_sigma]]))
-    return judge_tracks(prediction, apply_checks(tracks, checks), checks, 2.0, may_hide)
+    judged = judge_tracks(prediction, apply_checks(tracks, checks), checks, 2.0)
+    return finish_tracks(judged, elapsed=ones, size=(512, 512))
 
 
 @pytest.mark.parametrize(
@@ -56,9 +60,17 @@ def judge(visibility, confidence, finding=None, sigma=1.0, guess_sigma=0.0, may_
     [(0.9, 0.2, True), (0.9, 0.01, False), (0.1, 0.3, False), (0.1, 0.7, True)],
 )
 def test_the_model_overrules_only_where_it_is_sure(visibility, confidence, is_visible):
-    judged = judge(visibility, confidence)
-    assert judged.visible.item() == is_visible
-    assert judged.confidence.item() == pytest.approx(confidence) and judged.visibility >= confidence
+    assert judge(visibility, confidence).visible.item() == is_visible
+
+
+@pytest.mark.parametrize("sigma", [0.2, 3, 8, 22])
+def test_confidence_and_sigma_describe_one_distribution(sigma):
+    judged = judge(0.8, 0.6, sigma=sigma)
+    reported = judged.sigma.item() / 2
+    steps = multivariate_t(shape=np.eye(2), df=2, seed=0).rvs(200_000)
+    errors = np.linalg.norm(steps, axis=1)
+    errors *= 2 * reported / np.quantile(errors, 0.9)
+    assert judged.confidence.item() == pytest.approx(0.8 * (errors < 6).mean(), abs=0.01)
 
 
 @pytest.mark.parametrize("finding", ["is_off_object", "is_contradicted", "is_missing"])
