@@ -29,7 +29,7 @@ MIN_REPORTED_TIMES = 2
 
 MAX_SIGMA_PX = 6.0
 """Sigma beyond which a position is doubtful, at a 256 px short side. It is the radius that
-`confidence` refers to, which can stay high for a point that is left behind on a plain surface."""
+`confidence` refers to."""
 
 MIN_SCALE = 0.5
 """Least factor on that sigma in smaller processed frames, where tracks are no more accurate."""
