@@ -82,7 +82,8 @@ def _measure_noise(first: np.ndarray, second: np.ndarray) -> float:
 def _pool(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarray:
     """Replace the flow (h, w, 2) between two uint8 images (h, w) where it only follows noise."""
     source, target = (
-        cv2.GaussianBlur(np.float32(image), (0, 0), BLUR_SIGMA_PX) for image in (source, target)
+        cv2.GaussianBlur(image.astype(np.float32), (0, 0), BLUR_SIGMA_PX)
+        for image in (source, target)
     )
     target += source.mean() - target.mean()
     size = source.shape
@@ -101,11 +102,11 @@ def _pool(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarra
     start = cv2.transform(grid, matrix) - grid
     mask = sample(find_region(start).view(np.uint8), -start)
     try:
-        _, matrix = cv2.findTransformECC(source, target, matrix, cv2.MOTION_AFFINE, _STOP, mask)
+        _, aligned = cv2.findTransformECC(source, target, matrix, cv2.MOTION_AFFINE, _STOP, mask)
     except cv2.error:  # the images have nothing in common
         return flow
 
-    pooled = cv2.transform(grid, matrix) - grid
+    pooled = cv2.transform(grid, aligned) - grid
     in_region = find_region(pooled)
     if in_region.mean() < MIN_REGION_FRACTION:
         return flow
