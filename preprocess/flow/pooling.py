@@ -40,6 +40,9 @@ MAX_ERROR_RATIO = 2.0
 """Squared error of the region's motion, relative to that of the flow. Following the noise lowers
 the latter by less."""
 
+MIN_CORRELATION = 0.3
+"""Correlation that the aligned, blurred images need. Noise alone reaches about 0.1."""
+
 MIN_REGION_FRACTION = 0.5
 """Part of the frame that must move together."""
 
@@ -52,6 +55,11 @@ class NoisyFrames:
     def __init__(self, frames: np.ndarray):
         self._frames = frames
         self._is_noisy = cache(partial(_is_noisy, frames))
+
+    def denoise(self, t: int) -> np.ndarray:
+        """Return a frame (h, w, 3), blurred if it is noisy."""
+        frame = np.asarray(self._frames[t])
+        return cv2.GaussianBlur(frame, (0, 0), BLUR_SIGMA_PX) if self._is_noisy(t) else frame
 
     def pool(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
         """Return the flow (h, w, 2) between two frames, unchanged unless both are noisy."""
@@ -102,13 +110,15 @@ def _pool(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarra
     start = cv2.transform(grid, matrix) - grid
     mask = sample(find_region(start).view(np.uint8), -start)
     try:
-        _, aligned = cv2.findTransformECC(source, target, matrix, cv2.MOTION_AFFINE, _STOP, mask)
+        correlation, aligned = cv2.findTransformECC(
+            source, target, matrix, cv2.MOTION_AFFINE, _STOP, mask
+        )
     except cv2.error:  # the images have nothing in common
         return flow
 
     pooled = cv2.transform(grid, aligned) - grid
     in_region = find_region(pooled)
-    if in_region.mean() < MIN_REGION_FRACTION:
+    if correlation < MIN_CORRELATION or in_region.mean() < MIN_REGION_FRACTION:
         return flow
     if np.median(length(flow - pooled)[in_region]) < MIN_SCATTER_PX:
         return flow

@@ -35,6 +35,7 @@ from omni.pipeline.outputs.shares import (
     weight_by_area,
 )
 from omni.pipeline.run import Run
+from omni.preprocess.flow.pooling import NoisyFrames
 from omni.runtime.progress import progress_bar
 from omni.storage.effort import Need
 from omni.storage.store import Store
@@ -318,14 +319,19 @@ def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
     xy = pixel_centers(store.size, 1 + min(store.size) // 48).reshape(-1, 2)
     center = np.zeros((1, 2))
     best = np.full(store.num_frames, np.nan)
+    noise = NoisyFrames(store.frames)
+
+    def correlate(first: np.ndarray, second: np.ndarray, moved: np.ndarray) -> float:
+        a, b = sample_colors(first, xy, center), sample_colors(second, moved, center)
+        a, b = a - a.mean(0), b - b.mean(0)
+        return (np.sum(a * b) + 1) / (np.sqrt(np.sum(a * a) * np.sum(b * b)) + 1)
+
     for t in np.flatnonzero(usable[:-1] & usable[1:]).tolist():
         if graph.has_pair(t, t + 1):
             moved = graph.advect(t, t + 1, xy)[0]
-            colors = sample_colors(store.frames[t], xy, center)
-            next_colors = sample_colors(store.frames[t + 1], moved, center)
-            a = colors - colors.mean(0)
-            b = next_colors - next_colors.mean(0)
-            correlation = (np.sum(a * b) + 1) / (np.sqrt(np.sum(a * a) * np.sum(b * b)) + 1)
+            correlation = correlate(store.frames[t], store.frames[t + 1], moved)
+            if correlation < MIN_FRAME_CORRELATION:
+                correlation = correlate(noise.denoise(t), noise.denoise(t + 1), moved)
             best[t : t + 2] = np.fmax(best[t : t + 2], correlation)
             store.release()
     return best < MIN_FRAME_CORRELATION

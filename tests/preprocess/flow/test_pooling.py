@@ -55,3 +55,10 @@ def test_a_deformation_that_the_images_show_is_not_flattened(sigma, photons, amp
     wave = make_flow(amplitude * np.sin(np.arange(SIZE[0]) / 20)[:, None], 0)
     flow, pooled = estimate(cells, sample(cells, -wave), photons)
     assert np.array_equal(flow, pooled)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_noise_alone_gets_no_consistent_motion(seed):
+    frames = np.random.default_rng(seed).integers(256, size=(2, 256, 384, 3), dtype=np.uint8)
+    flow = DisFlow().estimate(*frames)
+    assert np.array_equal(NoisyFrames(frames).pool(0, 1, flow), flow)

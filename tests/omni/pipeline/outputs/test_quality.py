@@ -3,6 +3,7 @@
 import json
 import re
 
+import cv2
 import numpy as np
 import pytest
 from footage import pan
@@ -202,3 +203,16 @@ def test_points_that_leave_the_frame_with_their_object_are_not_lost(assess, tmp_
     assert summarize_quality(run, tracks)["warnings"]
     tracks.tracks[:, 4:, 1] -= 30
     assert not summarize_quality(run, tracks)["warnings"]
+
+
+def test_noisy_frames_whose_motion_is_pooled_do_not_warn_of_the_flow(tmp_path):
+    scene = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(120, 160)), (0, 0), 4)
+    scene = (1 + 0.4 * scene / scene.std()).clip(0.1)
+    counts = np.random.default_rng(1).poisson(
+        [1.5 * scene[:96, 3 * t :][:, :128] for t in range(4)]
+    )
+    video = np.uint8((45 * counts).clip(0, 255))[..., None].repeat(3, -1)
+    settings = {"config": "draft", "overrides": ["data.resolution=0"], "previews": False}
+    run = omni.track(video, tmp_path / "run", **settings)
+    assert "flow fails" not in str(run.report["stages"]["quality"]["warnings"])
+    assert run.tracks(np.float32([(0, 48, 70)])).tracks[0, -1] == pytest.approx((61, 48), abs=1.5)
