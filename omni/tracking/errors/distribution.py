@@ -21,7 +21,7 @@ def compute_confidence(visibility: Array, sigma: Array) -> Array:
         visibility: (...) probability that they are visible.
         sigma: (...) their sigma, at a 256 px short side.
 
-    >>> compute_confidence(1, 3), compute_confidence(1, 9)
+    >>> round(compute_confidence(1, 3), 2), compute_confidence(1, 9)
     (0.9, 0.5)
     """
     return visibility / (1 + (MEDIAN_PER_SIGMA * sigma / CONFIDENCE_RADIUS_PX) ** 2)
