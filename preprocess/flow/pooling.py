@@ -93,7 +93,7 @@ def _pool(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarra
         cv2.GaussianBlur(image.astype(np.float32), (0, 0), BLUR_SIGMA_PX)
         for image in (source, target)
     )
-    target += source.mean() - target.mean()
+    target = target + (source.mean() - target.mean())
     size = source.shape
     grid = pixel_grid(size)
 
