@@ -10,7 +10,7 @@ Maximization", 2008.
 Values are in gray levels, and lengths in pixels of the given images.
 """
 
-from functools import cache, partial
+from functools import partial
 
 import cv2
 import numpy as np
@@ -20,6 +20,7 @@ from omni.geometry.labels import dilate_square
 from omni.preprocess.flow.variational import fit_affine_motion, select_affine_samples
 from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, sample
 from omni.preprocess.rest import GRAIN_SIDE
+from omni.runtime.threads import locked_cache
 
 __all__ = ["NoisyFrames"]
 
@@ -54,7 +55,7 @@ class NoisyFrames:
 
     def __init__(self, frames: np.ndarray):
         self._frames = frames
-        self._is_noisy = cache(partial(_is_noisy, frames))
+        self._is_noisy = locked_cache(partial(_is_noisy, frames), len(frames))
 
     def denoise(self, t: int) -> np.ndarray:
         """Return a frame (h, w, 3), blurred if it is noisy."""

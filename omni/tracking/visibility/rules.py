@@ -107,7 +107,7 @@ class VisibilityRules:
     ) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
         tested = tracks.unverified & ~tracks.lost & ~is_excused
-        tested &= self.is_observable(origins, frames, tracks.xy)
+        tested &= self._is_observable(origins, frames, tracks.xy)
         is_assumed = has_trait(tracks.source[..., 0], Trait.ASSUMED)
         return self.colors.find_contradictions(
             origins.frame, origins.xy, frames, tracks.xy, tested, is_assumed
@@ -116,7 +116,7 @@ class VisibilityRules:
     def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks at times (M,) that are visible at their query, but only if observable."""
         at_query = measure_elapsed(origins.time, times) == 0
-        observable = self.is_observable(origins, times, tracks.xy)
+        observable = self._is_observable(origins, times, tracks.xy)
         visibility = tracks.visibility.masked_fill(at_query, 1) * observable
         return replace(tracks, visibility=visibility, lost=tracks.lost & ~at_query)
 
@@ -213,7 +213,7 @@ class VisibilityRules:
             is_confirmed[rows] = confirmed
         return is_confirmed
 
-    def is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
+    def _is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
         """Return an (N, M) mask of the positions (N, M, 2) that rule 3 does not hide."""
         unobservable = self._find_unobservable(origins, times, xy)
         return ~torch.stack(list(unobservable.values())).any(0)
