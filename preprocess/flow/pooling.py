@@ -72,6 +72,8 @@ class NoisyFrames:
 def _is_noisy(frames: np.ndarray, t: int) -> bool:
     """Return whether no motion makes a frame resemble either of its neighbors."""
     source = _to_gray(frames[t])
+    if min(source.shape) < WINDOW_SIDE:  # too small to pool, and for OpenCV's DIS
+        return False
     for other in {max(t - 1, 0), min(t + 1, len(frames) - 1)} - {t}:
         target = _to_gray(frames[other])
         if _measure_noise(source, target) < MIN_NOISE:  # which spares a static camera the flow

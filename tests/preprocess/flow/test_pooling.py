@@ -62,3 +62,12 @@ def test_noise_alone_gets_no_consistent_motion(seed):
     frames = np.random.default_rng(seed).integers(256, size=(2, 256, 384, 3), dtype=np.uint8)
     flow = DisFlow().estimate(*frames)
     assert np.array_equal(NoisyFrames(frames).pool(0, 1, flow), flow)
+
+
+@pytest.mark.parametrize("size", [(8, 8), (8, 40), (32, 400)])
+def test_frames_that_are_smaller_than_a_window_are_left_alone(size):
+    frames = np.random.default_rng(0).integers(256, size=(2, *size, 3), dtype=np.uint8)
+    flow = np.ones((*size, 2), np.float32)
+    noise = NoisyFrames(frames)
+    assert noise.pool(0, 1, flow) is flow
+    assert np.array_equal(noise.denoise(0), frames[0])
