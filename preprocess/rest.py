@@ -70,16 +70,19 @@ MIN_COVARIANCE = 0.002
 
 
 class RestTest:
-    """Finds the plain areas of `(T, h, w, 3)` uint8 RGB `frames` whose grain moves."""
+    """Finds the plain areas of `(T, h, w, 3)` uint8 RGB `frames` whose grain moves, if enabled."""
 
-    def __init__(self, frames: np.ndarray):
+    def __init__(self, frames: np.ndarray, is_enabled: bool = True):
         self.frames = frames
+        self._is_enabled = is_enabled
         self._test_series = locked_cache(
             lambda series: find_moving_grain([frames[t] for t in series]), 4 * len(STRIDES)
         )
 
     def find_motion(self, t: int) -> np.ndarray:
         """Return the pixels `(h, w)` that are shown to move in the frames around frame `t`."""
+        if not self._is_enabled:
+            return np.zeros(self.frames.shape[1:3], bool)
         series = [self._choose_series(t, stride) for stride in STRIDES]
         return np.any([self._test_series(frames) for frames in series], 0)
 

@@ -129,6 +129,12 @@ class FlowConfig:
     """Treat uniform regions that never change as bars or logos, which rest and hide the scene."""
     pool_noise: Annotated[StrictBool, Switch("Noisy frames")] = True
     """Give very noisy frames one affine motion, wherever it matches them as well as flow does."""
+    match_light: Annotated[StrictBool, Switch("Moving light")] = True
+    """Remove patches of light that move over the ground, before flow would follow them."""
+    align_jumps: Annotated[StrictBool, Switch("Jumps")] = True
+    """Start the flow across a jump of the camera from an alignment of the two frames."""
+    test_rest: Annotated[StrictBool, Switch("Rest test")] = True
+    """Look for moving grain in a plain area, before any step assumes that it rests."""
 
 
 @settings_section("descriptors.")
@@ -161,6 +167,8 @@ class ObjectConfig:
     static_surfaces: Annotated[StrictBool, Switch("Static surfaces")] = True
     """Find plain surfaces that do not move, such as a table, and keep their points in place under
     shadows and beside passing objects. Given masks switch this off."""
+    complete_masks: Annotated[StrictBool, Switch("Mask completion")] = True
+    """Add to automatic masks the limbs that they have missed, where the background is known."""
 
 
 @settings_section("model.")

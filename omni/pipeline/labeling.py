@@ -99,7 +99,7 @@ def write_all_labels(store: Store, config: Config, device: str, stage: PartialSt
     found = PartialStage(store.folder, stage.key, layout, count)
     try:
         with progress_bar("objects", count, int(found.done.sum()), "frames") as bar:
-            write_object_labels(store, segmenter, config.objects.limit, found, bar, True)
+            write_object_labels(store, segmenter, config.objects, found, bar, True)
         _copy_renumbered(found.arrays["found_labels"], store.tracked_objects, stage)
     finally:
         found.release()

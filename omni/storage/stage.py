@@ -16,7 +16,10 @@ def list_preprocessing() -> list[Stage]:
     return [stage for stage in list_stages() if stage.is_preprocessing]
 
 
-REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays", "pool_noise"
+REPAIRS = (
+    *("fill_flat_regions", "zero_static_background", "detect_overlays", "pool_noise"),
+    *("match_light", "align_jumps", "test_rest"),
+)
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace", "span"
@@ -101,7 +104,7 @@ SURFACES = Stage(
 OBJECTS = Stage(
     "objects",
     (EVIDENCE, EFFORT, SURFACES),
-    ("objects.limit",),
+    ("objects.limit", "objects.complete_masks"),
     version=9,
     indirect_settings=("objects.provider",),
     plan="omni.pipeline.stages.objects:plan_objects",
@@ -111,7 +114,7 @@ GIVEN_OBJECTS = Recipe("objects", (MASKS, FLOW), version=2)  # the key of OBJECT
 LABELS = Stage(
     "labels",
     (EVIDENCE, SURFACES, OBJECTS),
-    ("objects.limit",),
+    ("objects.limit", "objects.complete_masks"),
     plan="omni.pipeline.stages.objects:plan_labels",
 )
 CUTOUTS = Stage(

@@ -353,6 +353,10 @@ class Store:
         """Return the metadata of a finished stage."""
         return self.manifest["stages"][stage]["meta"]
 
+    def uses_repair(self, name: str) -> bool:
+        """Return whether one of `stage.REPAIRS` was switched on for the finished flow."""
+        return name not in self.meta("flow").get("skipped_repairs", ())
+
     @contextmanager
     def stage(
         self, name: str, key: str, arrays: dict[str, tuple], items: int | Sequence[int]

@@ -214,8 +214,7 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
 
     spin_sigma = np.zeros_like(plainness)
     is_shadow, is_ground = np.zeros((2, *store.size), bool)
-    follows_outlines = "fill_flat_regions" not in store.meta("flow").get("skipped_repairs", ())
-    if follows_outlines and plainness.any():
+    if store.uses_repair("fill_flat_regions") and plainness.any():
         for region in find_flat_regions(store.frames[t]):
             x, y = region.pixels.T
             plainness[y, x] = labels[y, x] > 0  # a mask is a second opinion on the outline

@@ -50,7 +50,7 @@ class FlowWriter:
         shots: `(T,)` shot ID of each frame.
         jumps: Jumps of the camera, across which the flow starts from an alignment.
         background: Static pixels, whose flow is set to zero.
-        light: Tells which pairs need the same light.
+        light: If given, it tells which pairs need the same light.
         noise: If given, it pools the flow of noisy frames.
         num_known: Number of leading pairs that the stage holds already.
 
@@ -69,7 +69,7 @@ class FlowWriter:
         shots: np.ndarray,
         jumps: Jumps,
         background: StaticBackground,
-        light: MovingLight,
+        light: MovingLight | None,
         noise: NoisyFrames | None,
         num_known: int = 0,
     ):
@@ -130,13 +130,13 @@ class FlowWriter:
             first = np.asarray(video[source])
             second = np.asarray(video[target])
             flow_init = None if initial is None else download(initial[None])[0]
-            if self._light.misleads(source, target):
+            if self._needs_same_light(source, target):
                 second = match_lighting(first, second, flow_init)
             return first, second, flow_init
 
         def share_pair(k: int, initial: Tensor | None) -> list[RaftFrame]:
             source, target = pairs[k].tolist()
-            if not self._light.misleads(source, target):
+            if not self._needs_same_light(source, target):
                 return [get_frame(source), get_frame(target)]
             image = read_pair(frames, k, initial)[1]
             original = image if originals is None else read_pair(originals, k, initial)[1]
@@ -195,6 +195,9 @@ class FlowWriter:
             provider.fit_batch(frames.shape[1:3])
         source = remote or provider
         run_items(self._stage, levels, compute_group, source.workers, self._bar, source.batch)
+
+    def _needs_same_light(self, source: int, target: int) -> bool:
+        return self._light is not None and self._light.misleads(source, target)
 
     def _compose_shorter_flows(
         self, group: Sequence[int], size: tuple[int, int], device: torch.device

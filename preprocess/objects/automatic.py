@@ -15,6 +15,7 @@ from itertools import chain
 
 import numpy as np
 
+from omni.config import ObjectConfig
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.labels import resize_nearest
 from omni.preprocess.global_motion import compose_global_motion
@@ -45,7 +46,7 @@ __all__ = ["label_moving_objects"]
 def label_moving_objects(
     store: Store,
     segmenter: Segmenter,
-    limit: int,
+    config: ObjectConfig,
     key: str,
     labels: np.ndarray,
     done: np.ndarray,
@@ -58,7 +59,7 @@ def label_moving_objects(
     Args:
         store: Store with finished flow and consistency maps.
         segmenter: SAM 2 on the store's frames.
-        limit: Largest number of objects that are visible at a time.
+        config: Settings of the objects.
         key: Key of the stage, which identifies the temporary files of an earlier attempt.
         labels: (T, h, w) uint8 output.
         done: (T,) bool frames of `labels` that an earlier attempt has finished.
@@ -78,6 +79,7 @@ def label_moving_objects(
         bequeath({}, inherited.next_label)
         yield list(store.span)
         return
+    limit = config.limit
     detector = MotionDetector(store)
 
     def measure_frame(t: int) -> MotionEvidence:
@@ -135,7 +137,7 @@ def label_moving_objects(
                             segmenter.crop = plan_crop(list(masks.values()), frames, store.size)
                         _write_window(store, interpolator, masks, frames, labels)
                         segmenter.crop = None
-                        if masks:
+                        if masks and config.complete_masks:
                             _complete_window(store.frames, get_camera(), frames, labels)
                         retain()
                     bar.update()

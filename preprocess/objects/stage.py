@@ -54,7 +54,7 @@ def make_segmenter(
 def write_object_labels(
     store: Store,
     segmenter: Segmenter | None,
-    limit: int,
+    config: ObjectConfig,
     stage: PartialStage,
     bar: tqdm,
     completes: bool = False,
@@ -68,7 +68,7 @@ def write_object_labels(
     Args:
         store: Store with finished masks, flow and consistency maps.
         segmenter: Result of `make_segmenter`; None if the store has complete masks.
-        limit: Largest number of simultaneous automatic objects.
+        config: Settings of the automatic objects.
         stage: Stage with one (T, h, w) uint8 array, and one item per frame.
         bar: Progress bar over the frames.
         completes: Whether to label all moving objects. Otherwise, the effort map selects them.
@@ -93,7 +93,7 @@ def write_object_labels(
         key_store = select_key_frames(store)
         is_selective = store.has_effort_map and not completes
         windows = label_moving_objects(
-            key_store, segmenter, limit, stage.key, output, done, is_selective, inherited, save
+            key_store, segmenter, config, stage.key, output, done, is_selective, inherited, save
         )
     segmented = (known[window].tolist() for window in windows)
     for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):

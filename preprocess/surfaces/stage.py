@@ -111,9 +111,8 @@ class _Labeler:
         self._store = store
         self._segmenter = segmenter
         self._labels = labels
-        self._make_judge = partial(
-            SurfaceJudge, store, MotionDetector(store), RestTest(store.frames)
-        )
+        rest = RestTest(store.frames, store.uses_repair("test_rest"))
+        self._make_judge = partial(SurfaceJudge, store, MotionDetector(store), rest)
         self._latest: dict[int, FrameMask] = {}  # of the surfaces that reach the next window
         self._moving_streak: dict[int, int] = {}  # of all labels so far
         self._moved: set[int] = set()

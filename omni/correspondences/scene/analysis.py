@@ -140,11 +140,11 @@ class SceneAnalysis:
     @locked_property
     def overlay(self) -> np.ndarray:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
-        if "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ()):
+        if not self.store.uses_repair("detect_overlays"):
             return np.zeros(self.store.size, bool)
         if self.store.spans:
             return np.all([summary.overlay for summary in self._summaries], 0)
-        return find_overlay(RestTest(self.store.frames))
+        return find_overlay(RestTest(self.store.frames, self.store.uses_repair("test_rest")))
 
     @locked_property
     def _contrast(self) -> np.ndarray:

@@ -58,10 +58,11 @@ class StaticSurfaces:
         self._labels = np.stack([store.read_static_surfaces(t) for t in range(store.num_frames)])
         self._motions: dict[int, PlaneMotion] = {}
         self._spans: dict[int, slice] = {}
+        tests_rest = store.uses_repair("test_rest")
         for label in np.unique(self._labels[self._labels > 0]).tolist():
             masks = self._labels == label
             motion = estimate_plane_motion(Landmarks(store, graph, masks), reconstruction)
-            if motion is None or _has_moving_grain(store.frames, masks, motion):
+            if motion is None or (tests_rest and _has_moving_grain(store.frames, masks, motion)):
                 self._labels[masks] = 0
             else:
                 self._motions[label] = motion

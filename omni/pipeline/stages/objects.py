@@ -49,9 +49,9 @@ def plan_objects(job: Job, keys: Keys) -> Task:
 
     def write(stage: PartialStage, bar: tqdm) -> None:
         segmenter = _get_segmenter(job, keys, weights) if weights else None
-        limit = job.config.objects.limit
+        config = job.config.objects
         write_object_labels(
-            job.store, segmenter, limit, stage, bar, False, job.neighbor, job.is_backward
+            job.store, segmenter, config, stage, bar, False, job.neighbor, job.is_backward
         )
         stage.meta["count"] = len(list_objects(stage.arrays["objects"]))
         if keys["masks"] or not keys["effort"]:
