@@ -75,6 +75,8 @@ RECIPES = (
     *(Recipe("blank", 1300 + k, 12, (144, 192), max_scale=1) for k in range(12)),
     *(Recipe("screen", 1400 + k, 10, (144, 192), max_scale=1) for k in range(10)),
     *(Recipe("throws", 1500 + k, 8, (144, 192), max_scale=1) for k in range(8)),
+    *(Recipe("insects", 1600 + k, 12 + 4 * (k % 2), (144, 192), max_scale=1) for k in range(12)),
+    *(Recipe("shadows", 1700 + k, 12, (144, 192), max_scale=1) for k in range(8)),
     Recipe("mixed", 2000, 100, (144, 192)),
     Recipe("outdoors", 2001, 100, (128, 176), max_scale=1),
     Recipe("desk", 2002, 120, (128, 176), max_scale=1),

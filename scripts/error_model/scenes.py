@@ -32,23 +32,37 @@ def _sample_log(rng: np.random.Generator, low: float, high: float) -> float:
     return float(np.exp(rng.uniform(np.log(low), np.log(high))))
 
 
-def _make_limb_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
-    """Create bodies with swinging limbs, from legs of insects to fingers, over a lit plate."""
+def _make_limb_scene(
+    size: tuple[int, int],
+    rng: np.random.Generator,
+    limb_radii: tuple[float, float] = (0.014, 0.12),
+    heights: tuple[float, float] = (0.15, 1.2),
+    pace: float = 0.015,
+) -> Scene:
+    """Create bodies with swinging limbs, from legs of insects to fingers, over a lit plate.
+
+    Args:
+        size: Frame size (H, W).
+        rng: Random generator.
+        limb_radii: Range of the radius of a body's limbs, in scene units.
+        heights: Range of its height above the plate, which separates it from its shadow.
+        pace: Standard deviation of its steady velocity, per frame.
+    """
     plate = rectangle_outline(*rng.uniform(3.5, 7, 2))
     ground = Sheet(sample_texture(rng), Motion((*rng.normal(0, 0.4, 2), 5)), repeats=0.3, **plate)
     parts: list[Surface] = []
     for _ in range(rng.integers(1, 3)):
-        start = (*rng.uniform(-1, 1, 2), 5 - _sample_log(rng, 0.15, 1.2))
+        start = (*rng.uniform(-1, 1, 2), 5 - _sample_log(rng, *heights))
         waves = sample_waves(_sample_log(rng, 0.05, 0.5), rng)[:1]
         flat_waves = tuple(((x, y, 0), period, phase) for (x, y, _), period, phase in waves)
-        body = Motion(start, (*rng.normal(0, 0.015, 2), 0), flat_waves)
+        body = Motion(start, (*rng.normal(0, pace, 2), 0), flat_waves)
         radii = Motion((*rng.uniform(0.2, 0.6, 2), 0.12))
         parts.append(
             Ellipsoid(sample_texture(rng), body, Motion((0, 0, rng.uniform(0, 3))), 1, radii)
         )
 
         skin = _sample_plain(rng) if rng.random() < 0.6 else sample_texture(rng)
-        radius = _sample_log(rng, 0.014, 0.12)
+        radius = _sample_log(rng, *limb_radii)
         swing, period = rng.uniform(0, 0.5), rng.uniform(8, 40)
         for heading in rng.uniform(0, 2 * np.pi, rng.integers(3, 9)):
             angle = Motion((heading,), (0,), (((swing,), period, rng.uniform(0, 6)),))
@@ -153,6 +167,8 @@ def _make_screen_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene
 LAYOUTS: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "outdoors": make_outdoor_scene,
     "limbs": _make_limb_scene,
+    "insects": partial(_make_limb_scene, limb_radii=(0.012, 0.035), heights=(0.1, 0.3), pace=0.03),
+    "shadows": partial(_make_limb_scene, limb_radii=(0.08, 0.25), heights=(0.7, 1.6), pace=0.03),
     "mixed": make_mixed_scene,
     "walk": make_walk_scene,
     "desk": make_desk_scene,
@@ -167,7 +183,15 @@ LAYOUTS: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
 }
 """The functions that arrange the surfaces and their motion."""
 
-FIXED_CAMERA_PROBABILITY = {"limbs": 0.65, "mixed": 0.4, "walk": 0.6, "wheels": 0.4, "markers": 0.6}
+FIXED_CAMERA_PROBABILITY = {
+    "limbs": 0.65,
+    "insects": 0.75,
+    "shadows": 0.75,
+    "mixed": 0.4,
+    "walk": 0.6,
+    "wheels": 0.4,
+    "markers": 0.6,
+}
 """How often the camera is fixed, in the layouts in which something still moves in view then."""
 
 
@@ -199,7 +223,7 @@ def sample_scene(
             _sample_plain(rng, 0.0006) if layout in ("blank", "screen") else _sample_plain(rng)
         )
         chosen = {id(surface.texture): backdrop for surface in scene.background}
-    if scene.lamps and rng.random() < 0.5:
+    if scene.lamps and rng.random() < {"insects": 0.3, "shadows": 1}.get(layout, 0.5):
         chosen[id(scene.objects[0].texture)] = _sample_plain(rng)
 
     painted = {id(surface.texture) for surface in scene.objects if layout == "throws"}
