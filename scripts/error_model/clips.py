@@ -64,20 +64,19 @@ _CYCLE = "outdoors limbs mixed walk outdoors limbs desk walk travel mixed wheels
 _OTHERS = "patterns travel markers walk limbs outdoors patterns markers".split()
 
 RECIPES = (
-    *(Recipe(layout, 1000 + k, 16 + 4 * (k % 5)) for k, layout in enumerate(_CYCLE + _CYCLE[:3])),
+    *(Recipe(layout, 1000 + k, 16 + 4 * (k % 5)) for k, layout in enumerate(_CYCLE) if k % 3),
     *(Recipe("markers", seed, 16 + 4 * (seed % 5)) for seed in range(1064, 1067)),
     # The variety of the scenes matters more than their size.
     *(
         Recipe(layout, 1100 + k, 14 + 3 * (k % 4), (144, 192), max_scale=1)
-        for k, layout in enumerate(_CYCLE + _OTHERS + _CYCLE + _CYCLE[:7])
+        for k, layout in enumerate(_CYCLE + _OTHERS + _CYCLE)
     ),
-    *(Recipe("backdrop", 1200 + k, 12, (144, 192), max_scale=1) for k in range(14)),
-    *(Recipe("blank", 1300 + k, 12, (144, 192), max_scale=1) for k in range(12)),
-    *(Recipe("screen", 1400 + k, 10, (144, 192), max_scale=1) for k in range(10)),
-    *(Recipe("throws", 1500 + k, 8, (144, 192), max_scale=1) for k in range(8)),
+    *(Recipe("backdrop", 1200 + k, 12, (144, 192), max_scale=1) for k in range(8)),
+    *(Recipe("blank", 1300 + k, 12, (144, 192), max_scale=1) for k in range(8)),
+    *(Recipe("screen", 1400 + k, 10, (144, 192), max_scale=1) for k in range(7)),
+    *(Recipe("throws", 1500 + k, 8, (144, 192), max_scale=1) for k in range(6)),
     *(Recipe("insects", 1600 + k, 12 + 4 * (k % 2), (144, 192), max_scale=1) for k in range(12)),
-    *(Recipe("shadows", 1700 + k, 12, (144, 192), max_scale=1) for k in range(8)),
-    Recipe("mixed", 2000, 100, (144, 192)),
+    *(Recipe("shadows", 1700 + k, 12, (144, 192), max_scale=1) for k in range(5)),
     Recipe("outdoors", 2001, 100, (128, 176), max_scale=1),
     Recipe("desk", 2002, 120, (128, 176), max_scale=1),
     Recipe("limbs", 2003, 100, (128, 176), max_scale=1),
