@@ -26,7 +26,16 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import make_ring, tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["ColorCheck", "find_vanished_details", "make_patch_offsets", "measure_detail"]
+__all__ = [
+    "CORE",
+    "INSIDE",
+    "SURROUNDINGS",
+    "ColorCheck",
+    "QueryColors",
+    "find_vanished_details",
+    "make_patch_offsets",
+    "measure_detail",
+]
 
 TOLERANCE = 6.0
 """Unexplained color difference above which a position is contradicted, in noise levels."""
@@ -62,18 +71,18 @@ BATCH_SUSPECTS = 4096
 """Number of positions, of several frames, that are examined at once. Every operation has a fixed
 cost, and lets go of the GIL."""
 
-_CORE = slice(1 + NUM_DIRECTIONS)
+CORE = slice(1 + NUM_DIRECTIONS)
 """Samples of a patch at its center, which comes first, and on its innermost ring."""
 
-_INSIDE = slice(-NUM_DIRECTIONS)
+INSIDE = slice(-NUM_DIRECTIONS)
 """Samples of a patch at its center and on the rings of `OFFSET_RADII_PX`."""
 
-_SURROUNDINGS = slice(-NUM_DIRECTIONS, None)
+SURROUNDINGS = slice(-NUM_DIRECTIONS, None)
 """Samples of a patch on its outermost ring."""
 
 
 @dataclass
-class _Queries(ArrayRecord):
+class QueryColors(ArrayRecord):
     """The appearance of N queries.
 
     Attributes:
@@ -121,6 +130,9 @@ class ColorCheck:
     Args:
         frames: (T, h, w, 3) uint8 processed frames.
         device: Device of the tracks, to which one frame at a time is copied.
+
+    Attributes:
+        offsets: (P, 2) the samples of a patch, in processing pixels.
     """
 
     def __init__(self, frames: np.ndarray, device: torch.device | str = "cpu"):
@@ -128,7 +140,7 @@ class ColorCheck:
         self._device = device
         self._statistics: dict[int, Tensor] = {}
         offsets = tolerance_scale(frames.shape[1:3]) * make_patch_offsets()
-        self._offsets = torch.from_numpy(offsets).to(device)
+        self.offsets = torch.from_numpy(offsets).to(device)
 
     def measure_noise(self, frames: Tensor) -> Tensor:
         """Return the noise levels (N,) of some frames (N,), in gray levels."""
@@ -159,7 +171,7 @@ class ColorCheck:
         if not tested.any():
             return contradicted
 
-        queries = self._describe_queries(query_frames, query_xy)
+        queries = self.describe_queries(query_frames, query_xy)
         query_colors = queries.patch[:, 0].contiguous()
         pending: list[_Suspects] = []
         num_pending = 0
@@ -169,10 +181,10 @@ class ColorCheck:
             noise = torch.maximum(frame_noise, queries.noise)
 
             # Most positions have the color of their query at their center, and need no patch.
-            change = _max_norm(_sample(frame, xy[:, column]) - query_colors)
-            suspect = (change > STRICT_TOLERANCE * noise) & tested[:, column] & (query_frames != t)
+            has_changed = _has_other_center(query_colors, _sample(frame, xy[:, column]), noise)
+            suspect = has_changed & tested[:, column] & (query_frames != t)
             rows = suspect.nonzero()[:, 0]
-            seen = _sample(frame, xy[rows, column, None] + self._offsets)
+            seen = _sample(frame, xy[rows, column, None] + self.offsets)
             exposure = (values.expand(len(rows), 1, 3) for values in (mean, deviation))
             pending.append(
                 _Suspects(rows, torch.full_like(rows, column), seen, noise[rows], *exposure)
@@ -184,19 +196,42 @@ class ColorCheck:
                 pending, num_pending = [], 0
         return contradicted
 
-    def _describe_queries(self, frames: Tensor, xy: Tensor) -> _Queries:
+    def compare(
+        self,
+        queries: QueryColors,
+        frames: np.ndarray,
+        patches: Tensor,
+        tested: Tensor,
+        is_assumed: Tensor,
+    ) -> Tensor:
+        """Do the same as `find_contradictions`, given the patches (N, M, P, 3) of the positions."""
+        contradicted = torch.zeros_like(tested)
+        if not tested.any():
+            return contradicted
+        statistics = zip(*map(self._describe_frame, frames.tolist()), strict=True)
+        mean, deviation, frame_noise = map(torch.stack, statistics)
+        noise = torch.maximum(frame_noise, queries.noise[:, None])
+        has_changed = _has_other_center(queries.patch[:, :1], patches[:, :, 0], noise)
+        cells = rows, columns = (has_changed & tested).nonzero(as_tuple=True)
+        exposure = mean[columns, None], deviation[columns, None]
+        suspects = _Suspects(rows, columns, patches[cells], noise[cells], *exposure)
+        found = _confirm(suspects, queries, is_assumed)
+        contradicted[found.row, found.column] = True
+        return contradicted
+
+    def describe_queries(self, frames: Tensor, xy: Tensor) -> QueryColors:
         """Sample the appearance of queries (N, 2) in their frames (N,)."""
-        queries = _Queries(
-            patch=xy.new_empty(len(xy), len(self._offsets), 3),
+        queries = QueryColors(
+            patch=xy.new_empty(len(xy), len(self.offsets), 3),
             frame_mean=xy.new_empty(len(xy), 1, 3),
             frame_deviation=xy.new_empty(len(xy), 1, 3),
             noise=xy.new_empty(len(xy)),
         )
         for t in frames.unique().tolist():
             rows = (frames == t).nonzero()[:, 0]
-            patch = _sample(self._load(t), xy[rows, None] + self._offsets)
+            patch = _sample(self._load(t), xy[rows, None] + self.offsets)
             mean, deviation, noise = self._describe_frame(t)
-            queries.assign(rows, _Queries(patch, mean, deviation, noise))
+            queries.assign(rows, QueryColors(patch, mean, deviation, noise))
         return queries
 
     def _load(self, t: int) -> Tensor:
@@ -215,15 +250,20 @@ class ColorCheck:
         return mean, deviation, channel_noise[0]
 
 
-def _confirm(suspects: _Suspects, queries: _Queries, is_assumed: Tensor | None) -> _Suspects:
+def _has_other_center(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
+    """Return which (...) colors (..., 3) differ beyond the strict tolerance at some noise."""
+    return _max_norm(seen - query) > STRICT_TOLERANCE * noise
+
+
+def _confirm(suspects: _Suspects, queries: QueryColors, is_assumed: Tensor | None) -> _Suspects:
     """Return the suspects that are contradicted; see `ColorCheck.find_contradictions`."""
     # Most of them have only moved a little.
     patch = queries.patch[suspects.row]
     seen = suspects.patch
     tolerance = _choose_tolerance(patch, seen, suspects.noise)
-    change = seen[:, _INSIDE] - patch[:, :1]
+    change = seen[:, INSIDE] - patch[:, :1]
     if is_assumed is not None:
-        unshaded = _subtract_shading(seen[:, _INSIDE], patch[:, :1])
+        unshaded = _subtract_shading(seen[:, INSIDE], patch[:, :1])
         change = unshaded.where(is_assumed[suspects.row, suspects.column, None, None], change)
     has_changed = (_max_norm(change).amin(1) > tolerance) | _has_other_hue(patch, seen)
     remaining = has_changed.nonzero()[:, 0]
@@ -250,7 +290,7 @@ def measure_detail(patch: Tensor, noise: Tensor) -> Tensor:
 
     Only above 1 can `find_vanished_details` tell a missing detail from a blurred one.
     """
-    contrast = _max_norm(patch[:, _CORE].mean(1) - _median(patch[:, _SURROUNDINGS])[:, 0])
+    contrast = _max_norm(patch[:, CORE].mean(1) - _median(patch[:, SURROUNDINGS])[:, 0])
     return MIN_DETAIL_OPACITY * contrast / (STRICT_TOLERANCE * noise)
 
 
@@ -277,16 +317,16 @@ def _choose_tolerance(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
 
 def _measure_change_around(query: Tensor, seen: Tensor) -> Tensor:
     """Return the median color difference (K,) of the surroundings of patches (K, P, 3)."""
-    return _median(_max_norm((seen - query)[:, _SURROUNDINGS]))[:, 0]
+    return _median(_max_norm((seen - query)[:, SURROUNDINGS]))[:, 0]
 
 
 def _compare(query: Tensor, seen: Tensor, min_opacity: float = MIN_OPACITY) -> Tensor:
     """Return the color difference (K,) of patches (K, P, 3) that no local effect explains."""
     query_center = query[:, :1]
-    query_core = query[:, _CORE].mean(1, keepdim=True)
-    seen_core = seen[:, _CORE].mean(1, keepdim=True)
-    query_around = _median(query[:, _SURROUNDINGS])
-    seen_around = _median(seen[:, _SURROUNDINGS])
+    query_core = query[:, CORE].mean(1, keepdim=True)
+    seen_core = seen[:, CORE].mean(1, keepdim=True)
+    query_around = _median(query[:, SURROUNDINGS])
+    seen_around = _median(seen[:, SURROUNDINGS])
 
     # A shadow darkens the surroundings too, whereas a lost object leaves them as they were.
     gain = (seen_around.sum(-1, keepdim=True) + 1) / (query_around.sum(-1, keepdim=True) + 1)
@@ -297,8 +337,8 @@ def _compare(query: Tensor, seen: Tensor, min_opacity: float = MIN_OPACITY) -> T
     seen_blurred = query_around + min_opacity * (seen_core - query_around)
 
     residuals = [
-        seen[:, _INSIDE] - query_center,  # after a small offset
-        _subtract_blend(seen[:, _INSIDE], query_core, query_shaded),  # after a shadow
+        seen[:, INSIDE] - query_center,  # after a small offset
+        _subtract_blend(seen[:, INSIDE], query_core, query_shaded),  # after a shadow
         _subtract_blend(seen_core, query_core, query_blurred),  # after blur in this frame
         _subtract_blend(query_core, seen_core, seen_blurred),  # after blur in the query's frame
     ]
@@ -307,18 +347,18 @@ def _compare(query: Tensor, seen: Tensor, min_opacity: float = MIN_OPACITY) -> T
 
 def _has_other_hue(query: Tensor, seen: Tensor) -> Tensor:
     """Return which (K,) patches (K, P, 3) share no hue with their queries, for more than blur."""
-    query_core = query[:, _CORE].mean(1)
-    seen_core = seen[:, _CORE].mean(1)
+    query_core = query[:, CORE].mean(1)
+    seen_core = seen[:, CORE].mean(1)
 
     # Blur moves a hue only a part of the way to that of its surroundings.
-    to_seen_around = _measure_hue_distance(query_core, _median(seen[:, _SURROUNDINGS])[:, 0])
-    to_query_around = _measure_hue_distance(seen_core, _median(query[:, _SURROUNDINGS])[:, 0])
+    to_seen_around = _measure_hue_distance(query_core, _median(seen[:, SURROUNDINGS])[:, 0])
+    to_query_around = _measure_hue_distance(seen_core, _median(query[:, SURROUNDINGS])[:, 0])
     by_blur = (1 - MIN_OPACITY) * torch.maximum(to_seen_around, to_query_around)
     differs = _measure_hue_distance(query_core, seen_core) > by_blur.clamp(min=MAX_HUE_CHANGE)
 
     # At an outline, either patch may lie slightly on the other side.
     rows = differs.nonzero()[:, 0]
-    pairs = _measure_hue_distance(query[rows, _INSIDE, None], seen[rows, None, _INSIDE])
+    pairs = _measure_hue_distance(query[rows, INSIDE, None], seen[rows, None, INSIDE])
     differs[rows] = pairs.amin((1, 2)) > MAX_HUE_CHANGE
     return differs
 

@@ -62,6 +62,9 @@ class Trait(Flag):
     IN_VOLUME = auto()
     """The position passes through the canonical volume, and has a depth there."""
 
+    EXTERNAL = auto()
+    """Another tracker vouches for the position, even if the point's appearance has changed."""
+
 
 class Source(NamedTuple):
     """The `name` under which the viewer shows a source, and its `traits`."""
@@ -94,7 +97,7 @@ REDETECTED = _declare("re-detected", Trait.REFUTABLE | Trait.BRIDGES_GAPS | Trai
 CUTOUT = _declare("object cutout", Trait.REFUTABLE | Trait.BRIDGES_GAPS | Trait.CHAINED)
 """The flow in the cutout of the point's object."""
 
-IMPORTED = _declare("imported tracks", Trait.INDEPENDENT | Trait.BRIDGES_GAPS)
+IMPORTED = _declare("imported tracks", Trait.INDEPENDENT | Trait.BRIDGES_GAPS | Trait.EXTERNAL)
 """The tracks of another tracker."""
 
 SURFACE = _declare("static surface", Trait.ASSUMED | Trait.STATIONARY)

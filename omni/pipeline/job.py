@@ -189,7 +189,7 @@ class Job:
             return setting
         if self.store.has("frames", hash_frames(self.source, self.config)):
             return bool(self.store.meta("frames").get("fixed_layer"))
-        return self.layers is Layers.FIXED
+        return self.layers in (Layers.LIKELY, Layers.FIXED)
 
     def crop_and_resize(self, image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
         """Crop a source frame to the processed region and resize it to `size` (h, w)."""

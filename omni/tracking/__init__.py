@@ -1,8 +1,8 @@
 """Predict the track of any query from the long tracks and, after a fit, the field.
 
 Start with `steps`, which lists the steps of a query. They are implemented in `trackers`,
-`refinement`, `small_objects`, `extrapolation`, `ambiguity` and `visibility`. A request reaches them
-through these layers, which `factory` assembles below the first:
+`refinement`, `small_objects`, `extrapolation`, `ambiguity`, `errors` and `visibility`. A request
+reaches them through these layers, which `factory` assembles below the first:
 
 1. `edits` applies manual corrections to the result.
 2. `predictor` validates the request and assembles the result.

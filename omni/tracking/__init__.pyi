@@ -3,6 +3,7 @@ from .edits.edit import Edit as Edit
 from .edits.log import EditLog as EditLog
 from .edits.lookup import KnownTracks as KnownTracks
 from .edits.saved_queries import NamedQueries as NamedQueries
+from .errors.distribution import compute_confidence as compute_confidence
 from .grid import check_label as check_label
 from .grid import get_labels as get_labels
 from .interface import TrackEstimate as TrackEstimate

@@ -21,7 +21,6 @@ apply at a 256 px short side.
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Self
 
 import cv2
 import numpy as np
@@ -36,6 +35,7 @@ from omni.geometry.labels import dilate_square
 from omni.geometry.records import ArrayRecord
 from omni.runtime.threads import chunk_slices, locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.common_motion import CommonMotion
 from omni.tracking.extrapolation import (
     MAX_RESTING_PX,
     Extrapolation,
@@ -61,9 +61,6 @@ MIN_STRAIGHTNESS = 0.75
 EXCUSED_FRACTION = 0.5
 """Part of a track's own displacement by which it may differ from a mark without any doubt."""
 
-NUM_REWEIGHTINGS = 5
-"""Iterations of reweighted least squares in the fit of the affine motion."""
-
 CACHED_CENTROID_FRAMES = 1024
 """Number of frames whose objects' centroids are kept, which is more than a window has."""
 
@@ -77,56 +74,6 @@ class _Marks(ArrayRecord):
 
     ids: np.ndarray
     xy: np.ndarray
-
-
-@dataclass(frozen=True)
-class _AffineMotion:
-    """The common motion of the marks.
-
-    Attributes:
-        center: (2,) their mean position.
-        radius: Their largest distance from it.
-        maps: (F, 3, 2) displacements per pixel of x and y from the center, and at the center.
-    """
-
-    center: np.ndarray
-    radius: float
-    maps: np.ndarray
-
-    @classmethod
-    def fit(cls, xy: np.ndarray, paths: np.ndarray, scale: float) -> Self:
-        """Robustly fit the paths (L, F, 2) of points (L, 2), in each frame on its own.
-
-        `scale` is the number of processing pixels per pixel of the `_PX` constants.
-        """
-        center = xy.mean(0)
-        design = _lift(xy - center)
-        motion = (paths - xy[:, None]).swapaxes(0, 1)
-        # The ridge keeps marks in a line, or in one small cluster, from turning the whole frame.
-        spacing = MARK_SPACING_PX * scale
-        ridge = np.diag([1, 1, 0]) * spacing**2
-        weight = np.ones(motion.shape[:2])
-        for _ in range(NUM_REWEIGHTINGS):
-            weighted = weight[:, None] * design.T
-            maps = np.linalg.solve(weighted @ design + ridge, weighted @ motion)
-            weight = 1 / np.hypot(1, length(design @ maps - motion) / (MAX_RESTING_PX * scale))
-        return cls(center, max(spacing, length(xy - center).max()), maps)
-
-    def move(self, points: np.ndarray) -> np.ndarray:
-        """Return the paths (N, F, 2) of points (N, 2)."""
-        motion = _lift(points - self.center) @ self.maps
-        return points[:, None] + motion.swapaxes(0, 1).astype(np.float32)
-
-    def estimate_unseen_parallax(self, points: np.ndarray) -> np.ndarray:
-        """Return how much farther (N, F) points (N, 2) outside the marks move on a floor or a wall.
-
-        On a plane along the direction of travel, inverse depth grows with the distance from the
-        focus of expansion, for which the center of the marks stands in.
-        """
-        expansion = np.abs(self.maps[:, 0, 0] + self.maps[:, 1, 1]) / 2
-        distance = length(points - self.center)
-        excess_inverse_depth = (distance / self.radius - 1).clip(0)
-        return (excess_inverse_depth * distance)[:, None] * expansion
 
 
 class AmbiguityCheck:
@@ -227,7 +174,7 @@ class AmbiguityCheck:
             return np.full_like(ambiguity, min(self._size))
 
         paths = paths[:, frames - span.start]
-        affine = _AffineMotion.fit(marks.xy[~has_ended], paths[~has_ended], scale)
+        affine = CommonMotion.fit(marks.xy[~has_ended], paths[~has_ended], scale)
         own_offset = xy[rows] - affine.move(points[rows])
         mark_offset = (paths - affine.move(marks.xy)) * ~has_ended[:, None, None]
 
@@ -286,11 +233,6 @@ def _find_marks(
     rows = np.flatnonzero(is_mark)
     _, one_per_cell = np.unique(xy[rows] // spacing, axis=0, return_index=True)
     return _Marks(tracks.ids.numpy(), xy).subset(rows[one_per_cell])
-
-
-def _lift(xy: np.ndarray) -> np.ndarray:
-    """Return the homogeneous coordinates (N, 3) of points (N, 2), in double precision."""
-    return np.insert(np.float64(xy), 2, values=1, axis=1)
 
 
 def _has_resting_background(xy: np.ndarray, moves: np.ndarray) -> bool:

@@ -41,7 +41,7 @@ from omni.preprocess.flow.texture import (
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
+__all__ = ["MAX_CORNERNESS", "MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""

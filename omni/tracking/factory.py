@@ -17,6 +17,7 @@ from omni.runtime.threads import locked_cache
 from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.dense.lattice import Lattice, choose_cell_side
 from omni.tracking.dense.runner import DenseRunner
+from omni.tracking.errors.rivals import Rivals
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import WindowTracker
 from omni.tracking.original_frames import OriginalFrames
@@ -66,6 +67,7 @@ class PredictorFactory:
         self._windows = Windows(spans, scene.store.shots[[span.start for span in spans]].tolist())
         # A query also reads the long tracks of its own window, which it may have left.
         self._read_long_tracks = locked_cache(read_long_tracks, self._windows.count_cached() + 1)
+        self._rivals = Rivals(scene, self._windows, self._read_long_tracks)
         self._original_frames = original_frames
         self._rules = rules
         self._strays = None if scene.store.tracked_labels is None else StrayReturn(scene.store)
@@ -109,6 +111,7 @@ class PredictorFactory:
             ambiguity=AmbiguityCheck(
                 self._scene.store, texture_support, self._windows, self._read_long_tracks
             ),
+            rivals=self._rivals,
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,

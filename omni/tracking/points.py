@@ -9,7 +9,9 @@ from typing import Self
 import torch
 from torch import Tensor
 
+from omni.correspondences.contradiction import QueryColors
 from omni.geometry.records import ArrayRecord
+from omni.tracking.errors.rivals import Departures
 from omni.tracking.extrapolation import Extrapolation
 from omni.tracking.refinement.refiner import Templates
 from omni.tracking.small_objects.tracker import Pursuits
@@ -60,7 +62,8 @@ class Points[TrackerState: ArrayRecord](ArrayRecord):
             query lies between two frames; see `omni.tracking.subframe`.
         origin_sigma: (N,) standard deviations of the origins, which are 0 in the same case.
         extrapolation: How far the origins are from any texture that measures their motion.
-        patch: (N, P, 3) colors around the origins; see `omni.tracking.errors.appearance`.
+        colors: The appearance of the origins.
+        departures: How the other answers leave their tracks.
         state: State of the `WindowTracker` in this window.
         forward_exit: State of the refinement in the window's last frame.
         backward_exit: State of the refinement in its first frame.
@@ -73,7 +76,8 @@ class Points[TrackerState: ArrayRecord](ArrayRecord):
     miss: Tensor
     origin_sigma: Tensor
     extrapolation: Extrapolation
-    patch: Tensor
+    colors: QueryColors
+    departures: Departures
     state: TrackerState
     forward_exit: Exit
     backward_exit: Exit

@@ -26,6 +26,7 @@ Shapes: N queries, F frames, M times. Positions are in processing pixels, those 
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 import torch
@@ -33,16 +34,18 @@ from torch import Tensor
 
 from omni.config import TrackingConfig
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX
-from omni.correspondences.sources import IMPORTED, Trait, has_trait
-from omni.geometry.bilinear import sample_video
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
+from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.tracking.ambiguity import AmbiguityCheck
-from omni.tracking.errors.appearance import compare_patches, make_patch_offsets
-from omni.tracking.errors.evidence import Checks, Evidence, list_features
+from omni.tracking.errors.details import check_details
+from omni.tracking.errors.evidence import Checks, Evidence
 from omni.tracking.errors.model import load_error_model
-from omni.tracking.errors.verdict import apply_checks, judge_tracks
+from omni.tracking.errors.patches import PatchComparison, compare_patches
+from omni.tracking.errors.rivals import Rivals
+from omni.tracking.errors.verdict import judge_tracks
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import Located, SourceEvidence, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
@@ -58,13 +61,12 @@ from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.strays import StrayReturn
-from omni.tracking.visibility.details import check_details
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 
 __all__ = ["QuerySteps"]
 
 JUDGED_POSITIONS = {"cpu": 2**13, "cuda": 2**18, "mps": 2**18}
-"""Number of positions that the error model sees at once, by device type. Each takes about 1 kB."""
+"""Positions that are compared or judged at once, by device type. Each takes about 1 kB."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +81,7 @@ class QuerySteps[TrackerState: ArrayRecord]:
         tracker: Locates the queries by the long tracks, the field, or both.
         texture_support: Parts of each frame in which motion can be measured.
         ambiguity: Compares the possible motions in the other parts.
+        rivals: Finds the other answers that the video allows.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
             missing.
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
@@ -92,6 +95,7 @@ class QuerySteps[TrackerState: ArrayRecord]:
     tracker: WindowTracker[TrackerState]
     texture_support: TextureSupport
     ambiguity: AmbiguityCheck
+    rivals: Rivals
     refiner: Refiner | None
     small_objects: SmallObjectTracker | None
     rules: VisibilityRules
@@ -120,16 +124,11 @@ class QuerySteps[TrackerState: ArrayRecord]:
         # 1 to 4. Find the positions, and the evidence about them.
         evidence = self.gather_evidence(points, window, frames, check_appearance)
 
-        # 5. Turn it into sigma and visibility, from which the confidence follows.
-        model = load_error_model(self.tracker.device)
-
-        def judge(batch: Evidence) -> TrackEstimate:
-            prediction = model(model.stack(self.describe(batch, window, frames)))
-            return judge_tracks(prediction, batch.tracks, batch.checks, self._scale)
-
-        tracks = evidence.map_batches(
-            judge, JUDGED_POSITIONS[self.tracker.device.type] // len(frames)
-        )
+        # 5. Turn it into sigma and visibility, and keep the hidden points with their objects.
+        judge = partial(judge_tracks, load_error_model(self.tracker.device), size=self.store.size)
+        tracks = evidence.map_batches(judge, self._count_batch_rows(frames))
+        if self.strays is not None:
+            tracks = self.strays.apply(points.origins, frames, tracks)
 
         # 6. Interpolate the times between frames.
         tracks = resampler.resample(tracks)
@@ -166,34 +165,20 @@ class QuerySteps[TrackerState: ArrayRecord]:
                 *(is_kept * values for values in vars(alignment).values())
             )
 
-        # 4. Check the positions, and keep lost points with their objects.
+        # 4. Check the positions, and compare them with their queries and with the other answers.
         checks = self._run_checks(points, span, frames, tracks, check_appearance)
-        tracks = apply_checks(tracks, checks)
-        if self.strays is not None:
-            tracks = self.strays.apply(origins, frames, tracks, checks.ambiguity)
-
         return Evidence(
             tracks=tracks,
             query_xy=origins.xy,
-            query_patch=points.patch,
             has_silhouette=self._upload(has_silhouette),
             texture=points.extrapolation,
+            departures=points.departures,
+            rivals=self.rivals.measure(origins, points.departures, span, frames, tracks.xy),
             sources=sources,
             alignment=alignment,
+            patches=self._compare_patches(points, window, frames, tracks, checks.is_excused),
             checks=checks,
         )
-
-    def describe(self, evidence: Evidence, window: int, frames: np.ndarray) -> dict[str, Tensor]:
-        """Return the error model's features, given the result of `gather_evidence`."""
-        patches = compare_patches(
-            video=self.tracker.get_video(window),
-            columns=self._upload(frames - self.tracker.windows.spans[window].start),
-            offsets=self._upload(make_patch_offsets(self._scale)),
-            query_patch=evidence.query_patch,
-            xy=evidence.tracks.xy,
-            jacobian=evidence.tracks.jacobian,
-        )
-        return list_features(evidence, patches, self.store.size, self._scale)
 
     def start(self, xy: Tensor, times: np.ndarray, home: int) -> Points[TrackerState]:
         """Prepare queries for `track` in their home window.
@@ -206,16 +191,21 @@ class QuerySteps[TrackerState: ArrayRecord]:
         """
         frames = np.rint(times).astype(int)
         origins = Origins(torch.from_numpy(times).to(xy.device), xy)
-        columns = self._upload(frames - self.tracker.windows.spans[home].start)
-        samples = xy[:, None] + self._upload(make_patch_offsets(self._scale))
         extrapolation = self.texture_support.measure(frames, xy)
+        state = self.tracker.start(home, xy, frames, extrapolation.is_plain)
+
+        def locate(rows: np.ndarray, t: int) -> Tensor:
+            located = self.tracker.track(state.subset(self._upload(rows)), home, np.array([t]))
+            return located.tracks.xy[:, 0]
+
         return Points(
             origins=origins,
             miss=torch.zeros_like(xy),
             origin_sigma=torch.zeros_like(xy[:, 0]),
             extrapolation=extrapolation,
-            patch=sample_video(self.tracker.get_video(home), samples, columns[:, None]),
-            state=self.tracker.start(home, xy, frames, extrapolation.is_plain),
+            colors=self.rules.colors.describe_queries(origins.frame, xy),
+            departures=self.rivals.start(origins, self.tracker.windows.spans[home], locate),
+            state=state,
             forward_exit=Exit.make_pending(origins),
             backward_exit=Exit.make_pending(origins),
         )
@@ -343,10 +333,6 @@ class QuerySteps[TrackerState: ArrayRecord]:
         checks.ambiguity = self.ambiguity.measure(
             origins, points.extrapolation, span, frames, tracks
         )
-        with_camera = self.rules.scene.camera.carry(
-            origins.xy.cpu().numpy(), origins.frame.cpu().numpy(), frames
-        )
-        checks.camera_distance = (tracks.xy - self._upload(with_camera)).norm(dim=-1)
         if settings.membership:
             checks.is_off_object = self.rules.check_membership(origins, frames, tracks)
         if not (check_appearance and settings.color_check):
@@ -354,10 +340,7 @@ class QuerySteps[TrackerState: ArrayRecord]:
         else:
             # The model does not know that another tracker can confirm a change of appearance.
             checks.is_excused = self.rules.find_confirmed(origins, frames, tracks.xy)
-            checks.is_excused |= tracks.source[..., 0] == IMPORTED
-            checks.is_contradicted = self.rules.check_colors(
-                origins, frames, tracks, checks.is_excused
-            )
+            checks.is_excused |= has_trait(tracks.source[..., 0], Trait.EXTERNAL)
             if self.refiner is not None:
                 checks.is_missing = check_details(
                     self.refiner.frames,
@@ -368,6 +351,29 @@ class QuerySteps[TrackerState: ArrayRecord]:
                     tracks,
                 )
         return checks
+
+    def _compare_patches(
+        self,
+        points: Points[TrackerState],
+        window: int,
+        frames: np.ndarray,
+        tracks: TrackEstimate,
+        is_excused: Tensor,
+    ) -> PatchComparison:
+        """Compare tracks in frames (F,) with their queries; see `Checks` for `is_excused`."""
+        video, first = self.tracker.get_video(window), self.tracker.windows.spans[window].start
+        compare = partial(compare_patches, self.rules.colors, video, first, frames)
+        tested = tracks.unverified & ~tracks.lost & ~is_excused
+        tested &= self.rules.is_observable(points.origins, frames, tracks.xy)
+        return PatchComparison.concatenate(
+            [
+                compare(points.colors.subset(rows), tracks.subset(rows), tested[rows])
+                for rows in chunk_slices(len(points), self._count_batch_rows(frames))
+            ]
+        )
+
+    def _count_batch_rows(self, frames: np.ndarray) -> int:
+        return max(1, JUDGED_POSITIONS[self.tracker.device.type] // len(frames))
 
     def _reach_exit(self, points: Points[TrackerState], window: int, is_forward: bool) -> Templates:
         """Track points to an end of a window unless that is done, and return their templates."""

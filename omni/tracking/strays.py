@@ -69,13 +69,8 @@ class StrayReturn:
         count = math.ceil(CACHED_PIXELS / math.prod(store.size))
         self._get_shape = locked_cache(partial(_measure_shape, self._labels), count)
 
-    def apply(
-        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate, ambiguity: torch.Tensor
-    ) -> TrackEstimate:
-        """Return tracks in frames (F,) whose strays are with their objects, and still hidden.
-
-        A position can err by its provisional sigma, or by the `ambiguity` (N, F) of its motion.
-        """
+    def apply(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
+        """Return judged tracks in frames (F,) whose strays are with their objects, still hidden."""
         starts = origins.frame.cpu().numpy()
         points = origins.xy.cpu().numpy()
         labels = self._labels[starts, *locate_pixels(points, self._size)]
@@ -93,7 +88,7 @@ class StrayReturn:
             radii[rows] = shape.radius
 
         xy = tracks.xy.cpu().numpy().copy()
-        sigma = tracks.sigma.maximum(ambiguity).masked_fill(tracks.lost, math.inf)
+        sigma = tracks.sigma.masked_fill(tracks.lost, math.inf)
         reach = MAX_DISTANCE_SIGMAS * sigma.cpu().numpy()
         for column, t in enumerate(frames.tolist()):
             for label in np.unique(labels[is_hidden[:, column]]).tolist():

@@ -34,7 +34,7 @@ from omni.preprocess.flow.variational import fit_affine_flow
 from omni.preprocess.flow.warp import pixel_grid, sample
 from omni.runtime.threads import map_in_order
 
-__all__ = ["Layers", "detect_layers"]
+__all__ = ["Layers", "detect_layers", "estimate_scene_flow"]
 
 WINDOW_PX = 25
 """Side of the windows in which frames are compared."""
@@ -83,6 +83,9 @@ MAX_HUE_CHANGE = 0.11
 """Change of the colors that one light leaves unexplained, relative to that which it explains.
 Compression causes up to about 0.08."""
 
+MAX_DOUBTFUL_HUE_CHANGE = 0.22
+"""That change in the most strongly compressed footage."""
+
 
 class Layers(Enum):
     """Whether something stays in place in the image while the scene moves."""
@@ -92,6 +95,9 @@ class Layers(Enum):
 
     DOUBTFUL = auto()
     """Something does, but it may be the scene itself, under moving light or haze."""
+
+    LIKELY = auto()
+    """A regular pattern does. It is probably a fence, but no colors rule out tiles under light."""
 
     FIXED = auto()
     """A fixed layer lies over a moving scene."""
@@ -140,8 +146,18 @@ def detect_layers(video: VideoSource) -> Layers:
         return Layers.FIXED
 
     detail = extract_detail(mean)
-    may_be_lit = not _has_stripes(detail) if _is_grain(detail) else _keeps_hue(images)
-    return Layers.DOUBTFUL if may_be_lit else Layers.FIXED
+    if _is_grain(detail):
+        return Layers.FIXED if _has_stripes(detail) else Layers.DOUBTFUL
+    if (hue_change := _measure_hue_change(images)) is not None and hue_change < MAX_HUE_CHANGE:
+        return Layers.DOUBTFUL
+    has_many_hues = hue_change is not None and hue_change > MAX_DOUBTFUL_HUE_CHANGE
+    return Layers.FIXED if has_many_hues else Layers.LIKELY
+
+
+def estimate_scene_flow(source: np.ndarray, target: np.ndarray) -> np.ndarray:
+    """Return the affine flow (h, w, 2) of the coarse image between two uint8 RGB frames."""
+    first, second = (_Bands.split(to_gray(image)).blurred for image in (source, target))
+    return fit_affine_flow(estimate_coarse_flow(first, second))
 
 
 class _Bands(NamedTuple):
@@ -206,16 +222,16 @@ def _has_stripes(detail: np.ndarray) -> bool:
     return False
 
 
-def _keeps_hue(images: Sequence[np.ndarray]) -> bool:
-    """Return whether uint8 RGB samples have color, but change only as one light would make them."""
+def _measure_hue_change(images: Sequence[np.ndarray]) -> float | None:
+    """Return the value that `MAX_HUE_CHANGE` limits, or None if uint8 RGB samples are gray."""
     colors = np.array(
         [blur(image.astype(np.float32), COARSE_SIGMAS_PX[0])[::4, ::4] for image in images]
     )
     if np.ptp(colors, axis=-1).mean() < MIN_SATURATION_GRAY_LEVELS:
-        return False
+        return None
     changes = np.diff(np.log(colors + 1), axis=0).reshape(-1, 3)
     *hue, light = np.linalg.eigvalsh(np.cov(changes.T))
-    return bool(sum(hue) < MAX_HUE_CHANGE**2 * light)
+    return float(np.sqrt(max(sum(hue), 0) / (light + 1e-12)))
 
 
 def _window_mean(values: np.ndarray) -> np.ndarray:

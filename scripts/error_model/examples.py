@@ -14,6 +14,7 @@ from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.pipeline.run import Run
 from omni.runtime.progress import no_progress
+from omni.tracking.errors.evidence import list_features
 from omni.tracking.points import Points
 from omni.tracking.schedule import Scheduler
 from omni.tracking.sparse import SparseRunner
@@ -58,7 +59,7 @@ class _DescribingSteps(QuerySteps):
     def track(self, points: Points, window: int, times: np.ndarray, check_appearance: bool):
         frames = times.astype(int)
         evidence = self.gather_evidence(points, window, frames, check_appearance)
-        features = self.describe(evidence, window, frames)
+        features = list_features(evidence, self.store.size)
         self.names = list(features)
         columns = torch.broadcast_tensors(*(values.float() for values in features.values()))
         return _Described(evidence.tracks.xy, torch.stack(columns, -1))

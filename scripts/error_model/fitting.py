@@ -12,6 +12,7 @@ from torch import Tensor
 
 from omni.correspondences.interface import CONFIDENCE_RADIUS_PX
 from omni.evaluation.metrics import SIGMA_COVERAGE
+from omni.tracking.errors.distribution import compute_confidence
 from omni.tracking.errors.model import ErrorModel
 from scripts.error_model.examples import Examples
 
@@ -41,7 +42,7 @@ class Schedule:
     guess_steps: int = 400
     guess_rate: float = 0.05
     weight_decay: float = 0.1
-    noise: float = 0.12
+    noise: float = 0.07
     error_floor_px: float = 0.05
     hidden_weight: float = 0.3
     outside_weight: float = 0.1
@@ -77,7 +78,8 @@ def fit_model(names: Sequence[str], examples: Examples, schedule: Schedule) -> E
         weight = weight.masked_fill(batch.is_visible, 1)
         quantile_loss = weight * _compute_quantile_loss(prediction.total_sigma, batch, schedule)
         is_right = batch.is_visible & (batch.error < CONFIDENCE_RADIUS_PX)
-        cross_entropy = F.binary_cross_entropy(prediction.total_confidence, is_right.float())
+        confidence = compute_confidence(prediction.visibility, prediction.total_sigma)
+        cross_entropy = F.binary_cross_entropy(confidence, is_right.float())
         return 2 * quantile_loss.mean() + cross_entropy
 
     # The guess comes first, or the perceptron would take its place in the training clips.

@@ -6,7 +6,8 @@ import torch
 
 from omni.geometry.coords import locate_pixels
 from omni.io.video.source import open_video
-from omni.tracking.errors.model import TEXTURE_FEATURES, WEIGHTS_PATH, ErrorModel
+from omni.tracking.errors.distribution import compute_confidence
+from omni.tracking.errors.model import RIVAL_FEATURES, TEXTURE_FEATURES, WEIGHTS_PATH, ErrorModel
 from scripts.error_model import clips
 from scripts.error_model.dataset import prepare_examples, read_examples
 from scripts.error_model.examples import Examples
@@ -41,8 +42,8 @@ def test_the_truth_follows_the_colors_at_any_speed(layout):
 def fit(error, **features):
     """Fit a model to errors (K,), and return what it predicts for them."""
     zeros = torch.zeros_like(error)
-    names = "provisional_sigma", "guess_sigma", *TEXTURE_FEATURES
-    features = dict.fromkeys(names, zeros) | features
+    names = "provisional_sigma", "guess_sigma", "bareness", "is_sighted", *TEXTURE_FEATURES
+    features = dict.fromkeys(names, zeros) | dict.fromkeys(RIVAL_FEATURES, zeros - 4) | features
     columns = torch.stack(list(features.values()), 1)
     examples = Examples(columns, error, zeros == 0, zeros == 0)
     return fit_model(list(features), examples, Schedule(300, guess_steps=100, noise=0))(columns)
@@ -53,9 +54,10 @@ def test_the_fit_finds_the_quantile_and_the_probability():
     doubt = torch.rand(20_000)
     error = (4 * doubt).exp() * torch.randn(20_000, 2).norm(dim=1)
     found = fit(error, doubt=doubt)
+    confidence = compute_confidence(found.visibility, found.sigma)
     for part in (doubt < 0.3, doubt > 0.7):
         assert (error < 2 * found.sigma)[part].float().mean() == pytest.approx(0.9, abs=0.03)
-        assert abs(found.confidence[part].mean() - (error[part] < 6).float().mean()) < 0.03
+        assert abs(confidence[part].mean() - (error[part] < 6).float().mean()) < 0.05
 
 
 def test_only_texture_removes_a_guess_although_another_feature_tells_when_it_is_right():
@@ -65,6 +67,16 @@ def test_only_texture_removes_a_guess_although_another_feature_tells_when_it_is_
     guess = torch.full_like(error, 20)
     found = fit(error, guess_sigma=guess, texture=4.0 * is_textured, clip=1.0 * is_lucky)
     assert found.total_sigma[is_textured].max() < 2 and found.total_sigma[~is_textured].min() >= 20
+
+
+def test_sigma_reaches_another_answer_where_that_is_often_right():
+    torch.manual_seed(0)
+    is_thin = torch.rand(20_000) < 0.5
+    distance = 10 + 40 * torch.rand(20_000)
+    error = torch.where(is_thin & (torch.rand(20_000) < 0.3), distance, 1.0)
+    found = fit(error, part_distance=distance.log(), ridge=1.0 * is_thin)
+    assert (found.total_sigma / distance)[is_thin].median() > 0.4
+    assert found.total_sigma[~is_thin].max() < 1
 
 
 @pytest.mark.slow

@@ -14,12 +14,12 @@ from scipy.ndimage import median_filter
 from omni.apps.measure.options import CenterOptions
 from omni.apps.shared.masks.annotations import select_objects
 from omni.apps.shared.regions import list_labels
-from omni.correspondences import CONFIDENCE_RADIUS_PX
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.geometry.covariance import decompose_covariance
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.storage.store import Store
+from omni.tracking import compute_confidence
 
 __all__ = ["track_center", "track_centers"]
 
@@ -67,8 +67,7 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
 
     A part that is covered, cut off by the frame, or wrongly added moves the centroid by about its
     fraction of the area, times the object's radius in each direction. The error ellipse covers
-    every change of the area. The confidence falls only with those that its usual changes, as of a
-    dancer's outline, do not explain.
+    every change of the area.
 
     Args:
         labels: (H, W) labels by frame index. Frames may be missing.
@@ -93,16 +92,15 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
             cut_area[t] = CUT_AREA_RATIO * sum(edge.sum() ** 2 for edge in edges)
     # Motion has no meaning across a cut.
     visible = (area > 0) & (store.shots == np.bincount(store.shots[area > 0]).argmax())
-    changed, missing = np.full((2, store.num_frames), np.nan)
-    changed[visible], missing[visible] = _compare_areas(area[visible], cut_area[visible])
+    changed = np.full(store.num_frames, np.nan)
+    changed[visible] = _compare_areas(area[visible], cut_area[visible])
     # The radius of an ellipse is twice its standard deviation.
     squared_radii = 4 * spread
     outline = (OUTLINE_SIGMA_PX / store.region.scale) ** 2 * np.eye(2)
     covariances = outline + changed[:, None, None] ** 2 * squared_radii
     sigma, aspect, correlation = decompose_covariance(covariances[None]).astype(np.float32)
-    variance = decompose_covariance(outline + missing[:, None, None] ** 2 * squared_radii)[0] ** 2
-    tolerance = CONFIDENCE_RADIUS_PX * min(store.region.extent) / REFERENCE_SIDE_PX
-    confidence = np.where(visible, 1 - np.exp(-(tolerance**2) / (2 * variance)), 0)
+    reference_sigma = sigma[0] * REFERENCE_SIDE_PX / min(store.region.extent)
+    confidence = np.where(visible, compute_confidence(visible, reference_sigma), 0)
     return Tracks(
         tracks=xy[None].astype(np.float32),
         visible=visible[None],
@@ -117,15 +115,10 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
     )
 
 
-def _compare_areas(area: np.ndarray, cut_area: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Compare the areas (M,) of masks with their neighbors, given the areas beyond the frame.
-
-    Returns:
-        The (M,) fractions of the usual area that are in doubt, and that are clearly wrong.
-    """
+def _compare_areas(area: np.ndarray, cut_area: np.ndarray) -> np.ndarray:
+    """Return the fractions (M,) in doubt of masks' areas (M,), given those beyond the frame."""
     usual = median_filter(area, AREA_WINDOW_FRAMES)
     deviation = np.abs(area - usual)
     # Among masks that vary, one of the usual area is no better than its neighbors.
     variation = SIGMA_PER_MEDIAN * median_filter(deviation, AREA_WINDOW_FRAMES)
-    changed = np.maximum.reduce([deviation, variation, cut_area])
-    return changed / usual, np.maximum(deviation - variation, cut_area) / usual
+    return np.maximum.reduce([deviation, variation, cut_area]) / usual

@@ -7,6 +7,7 @@ since the query one: the sigmas grow with it wherever the error does.
 Shapes: N queries, F frames. Lengths are in processing pixels.
 """
 
+import math
 from dataclasses import dataclass
 from typing import Self
 
@@ -15,86 +16,85 @@ from torch import Tensor
 
 from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.sources import Trait, has_trait
+from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
-from omni.tracking.errors.appearance import PatchComparison
+from omni.tracking.errors.patches import PatchComparison
+from omni.tracking.errors.rivals import Departures, RivalDistances
 from omni.tracking.extrapolation import Extrapolation
 from omni.tracking.interface import SourceEvidence, TrackEstimate
 from omni.tracking.refinement.refiner import AlignmentEvidence
 
 __all__ = ["Checks", "Evidence", "list_features"]
 
+LINE_RATIOS = 6, 16
+"""Ratios of a query's contrast across and along a ridge, between which that becomes a bare line."""
+
 
 @dataclass
 class Checks(ArrayRecord):
-    """Results of the checks on the positions of tracks.
+    """Results of the checks on the positions (N, F) of tracks.
 
     Attributes:
-        ambiguity: (N, F) distance between the motions which the images cannot tell apart.
-        camera_distance: (N, F) distance from where the motion of the camera takes the query.
-        is_off_object: (N, F) mask of the positions that the masks put off their query's object.
-        is_contradicted: (N, F) mask of the positions whose colors contradict their query.
-        is_missing: (N, F) mask of those at which the original frames lack its detail.
-        is_excused: (N, F) mask of those whose appearance must not speak against them, as where
-            another tracker confirms them.
+        ambiguity: Distance between the motions which the images cannot tell apart.
+        is_off_object: Mask of the positions that the masks put off their query's object.
+        is_missing: Mask of those at which the original frames lack its detail.
+        is_excused: Mask of those whose appearance must not speak against them, as where another
+            tracker confirms them.
     """
 
     ambiguity: Tensor
-    camera_distance: Tensor
     is_off_object: Tensor
-    is_contradicted: Tensor
     is_missing: Tensor
     is_excused: Tensor
-
-    @property
-    def has_other_appearance(self) -> Tensor:
-        """(N, F) mask of the positions whose colors or detail contradict their query."""
-        return self.is_contradicted | self.is_missing
 
     @classmethod
     def make_empty(cls, tracks: TrackEstimate) -> Self:
         """Create the results of checks that have found nothing against some tracks."""
-        passed = (torch.zeros_like(tracks.lost) for _ in range(4))
-        return cls(torch.zeros_like(tracks.sigma), torch.zeros_like(tracks.sigma), *passed)
+        return cls(
+            torch.zeros_like(tracks.sigma), *(torch.zeros_like(tracks.lost) for _ in range(3))
+        )
 
 
 @dataclass
 class Evidence(ArrayRecord):
-    """All that is known about the positions (N, F) of tracks, except for their patches.
+    """All that is known about the positions (N, F) of tracks.
 
     Attributes:
         tracks: The tracks, with their provisional visibility and sigma.
         query_xy: (N, 2) positions of the queries.
-        query_patch: (N, P, 3) colors around them; see `omni.tracking.errors.appearance`.
         has_silhouette: (N,) mask of the queries on small objects.
         texture: The texture at the queries.
+        departures: How the other answers leave the queries.
+        rivals: Distances from these answers.
         sources: Evidence from the long tracks and the field.
         alignment: Evidence from the alignment in the original frames.
-        checks: Results of the checks.
+        patches: Comparison with the queries in the processed frames.
+        checks: Results of the other checks.
     """
 
     tracks: TrackEstimate
     query_xy: Tensor
-    query_patch: Tensor
     has_silhouette: Tensor
     texture: Extrapolation
+    departures: Departures
+    rivals: RivalDistances
     sources: SourceEvidence
     alignment: AlignmentEvidence
+    patches: PatchComparison
     checks: Checks
 
+    @property
+    def has_other_appearance(self) -> Tensor:
+        """(N, F) mask of the positions whose colors or detail contradict their query."""
+        return self.patches.is_contradicted | self.checks.is_missing
 
-def list_features(
-    evidence: Evidence, patches: PatchComparison, size: tuple[int, int], scale: float
-) -> dict[str, Tensor]:
-    """Return the model's features (N, F) or (N, 1) by name.
 
-    Args:
-        evidence: Results of the steps of the query.
-        patches: Comparison of the positions with their queries.
-        size: Processing size (h, w).
-        scale: Result of `tolerance_scale` for it.
-    """
+def list_features(evidence: Evidence, size: tuple[int, int]) -> dict[str, Tensor]:
+    """Return the model's features (N, F) or (N, 1) by name, at the processing `size` (h, w)."""
     tracks, sources, checks = evidence.tracks, evidence.sources, evidence.checks
-    alignment, texture = evidence.alignment, evidence.texture
+    alignment, texture, patches = evidence.alignment, evidence.texture, evidence.patches
+    departures, rivals = evidence.departures, evidence.rivals
+    scale = tolerance_scale(size)
     x, y = tracks.xy.unbind(-1)
     start_x, start_y = evidence.query_xy.T[..., None]
     height, width = size
@@ -110,7 +110,12 @@ def list_features(
     surrounding = texture.plainness * (texture.label == 0) * texture.isolation.square()
     unbounded = torch.maximum(2 * texture.hull_distance, surrounding).clamp(max=1)
     guess = torch.maximum(checks.ambiguity, unbounded[:, None] * travel / 2)
+    # A flat region moves with its outline, which may be that of a shadow on resting ground.
+    guess = guess.maximum(texture.shows_shadows[:, None] * rivals.camera / 2)
     is_independent = has_trait(source, Trait.INDEPENDENT) | evidence.has_silhouette[:, None]
+
+    low, high = map(math.log, LINE_RATIOS)
+    bareness = (patches.ridge.log1p() - patches.along_ridge.log1p() - low) / (high - low)
 
     def length(values: Tensor) -> Tensor:
         return _log(values / scale)
@@ -151,17 +156,30 @@ def list_features(
         # The patches in the processed frames.
         "core_change": patches.core_change.log1p(),
         "hue_change": patches.hue_change.log1p(),
-        "brightness_change": _log(patches.brightness_change),
+        "brightness_change": _log(patches.brightening.abs()),
+        "brightening": (10 * patches.brightening).asinh(),
+        "surround_change": patches.surround_change.log1p(),
+        "local_change": patches.local_change,
         "patch_correlation": patches.correlation,
+        "ridge_change": patches.ridge_change,
         # The texture at the query.
         "plainness": texture.plainness[:, None],
         "cornerness": _log(cornerness),
+        "ridge": patches.ridge.log1p(),
+        "along_ridge": patches.along_ridge.log1p(),
+        "bareness": bareness.clamp(0, 1) * ~is_independent,
+        "prominence": patches.prominence.asinh(),
         "is_on_object": is_on_object,
+        # The other answers.
+        "flow_distance": length(rivals.flow),
+        "flow_support": departures.flow_support[:, None],
+        "camera_distance": length(rivals.camera),
+        "part_distance": length(rivals.part),
+        "outline_distance": (departures.outline_distance[:, None] / scale).asinh(),
         # The checks.
         "ambiguity": length(checks.ambiguity),
-        "camera_distance": length(checks.camera_distance),
         "is_off_object": checks.is_off_object,
-        "is_contradicted": checks.has_other_appearance,
+        "is_contradicted": evidence.has_other_appearance,
     }
 
 

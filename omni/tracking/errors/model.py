@@ -1,15 +1,19 @@
 """The model that predicts the error of a position from its features.
 
-An error has two parts. A perceptron predicts the first from the evidence of the tracker. The second
-is that of a *guess* in a plain area, which no evidence can reveal, because all sources share it.
-Only texture at the query reduces that part. If the perceptron could, it would learn from incidental
-traits in which of the training clips the guess happens to be right.
+An error has three parts, whose squares add up:
+
+1. That of the tracker, which a perceptron predicts from the evidence.
+2. A share of the distance from each other answer. The perceptron chooses the shares without seeing
+   these distances, so that they hold for videos far longer than its training clips.
+3. That of a *guess* in a plain area or along a bare line, which no evidence can reveal, because all
+   sources share it. Only texture at the query reduces that part. If the perceptron could, it would
+   learn from incidental traits in which of the training clips the guess happens to be right.
 
 Shapes: C features, K positions. Lengths apply at a 256 px short side.
 """
 
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -17,10 +21,16 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from omni.correspondences.interface import CONFIDENCE_RADIUS_PX
 from omni.runtime.seeding import PrivateGenerator
 
-__all__ = ["TEXTURE_FEATURES", "WEIGHTS_PATH", "ErrorModel", "Prediction", "load_error_model"]
+__all__ = [
+    "RIVAL_FEATURES",
+    "TEXTURE_FEATURES",
+    "WEIGHTS_PATH",
+    "ErrorModel",
+    "Prediction",
+    "load_error_model",
+]
 
 WEIGHTS_PATH = Path(__file__).with_name("weights.npz")
 """The shipped weights: the arrays of `ErrorModel.state_dict`, and the `names` of the features."""
@@ -31,29 +41,34 @@ HIDDEN_UNITS = 64, 32
 TEXTURE_FEATURES = "texture", "aligned_texture"
 """The features that can show that a motion is measured."""
 
+RIVAL_FEATURES = "flow_distance", "part_distance"
+"""The logarithms of the distances from the other answers."""
+
+DECISIVE_TEXTURE = 1.0
+"""Aligned texture at which the shares of these distances have fallen to 1/e. It decides between the
+answers also where real objects deform more than generated ones."""
+
+SLIDE_SHARE = 0.4
+"""Least share of the distance from a part, for a query on a bare line such as a thin leg."""
+
 
 class Prediction(NamedTuple):
     """The predicted errors of positions (K,).
 
     Attributes:
         sigma: Sigma of the tracker's error.
-        confidence: Probability that the point is visible and that this error is small.
-        guess_sigma: Sigma of the guess.
+        visibility: Probability that the point is visible, if the error is small.
+        guess_sigma: Sigma of the other two parts, which say nothing against the visibility.
     """
 
     sigma: Tensor
-    confidence: Tensor
+    visibility: Tensor
     guess_sigma: Tensor
 
     @property
     def total_sigma(self) -> Tensor:
-        """Sigma of both parts."""
+        """Sigma of all parts."""
         return self.sigma.hypot(self.guess_sigma)
-
-    @property
-    def total_confidence(self) -> Tensor:
-        """Probability that the guess is right too. Its tails are heavy, because it often is."""
-        return self.confidence / (1 + (self.guess_sigma / CONFIDENCE_RADIUS_PX).square())
 
 
 class ErrorModel(nn.Module):
@@ -66,16 +81,19 @@ class ErrorModel(nn.Module):
         names: The features.
         low: (C,) least value of each in training. Beyond these limits, a network would guess.
         high: (C,) largest value of each.
+        is_input: (C,) mask of those that the perceptron sees.
     """
 
     low: Tensor
     high: Tensor
+    is_input: Tensor
 
     def __init__(self, names: Sequence[str]):
         super().__init__()
         self.names = list(names)
         self.register_buffer("low", torch.zeros(len(names)))
         self.register_buffer("high", torch.ones(len(names)))
+        self.register_buffer("is_input", torch.tensor([n not in RIVAL_FEATURES for n in names]))
         self.log_rates = nn.Parameter(torch.zeros(len(TEXTURE_FEATURES)))
         first, second = HIDDEN_UNITS
         self.layers = nn.Sequential(
@@ -83,18 +101,28 @@ class ErrorModel(nn.Module):
             nn.ReLU(inplace=True),
             nn.Linear(first, second),
             nn.ReLU(inplace=True),
-            nn.Linear(second, 2),
+            nn.Linear(second, 2 + len(RIVAL_FEATURES)),
         )
 
     def forward(self, features: Tensor, noise: Tensor | None = None) -> Prediction:
         """Judge features (K, C). Training adds `noise` (K, C) to them, relative to their ranges."""
         inputs = (features - self.low).div_(self.high - self.low).clamp_(0, 1).sub_(0.5)
-        log_factor, logit = self.layers(4 * (inputs if noise is None else inputs + noise)).T
-        sigma = (self.select(features, "provisional_sigma") + log_factor).exp()
-        return Prediction(sigma, logit.sigmoid(), self.predict_guess_sigma(features))
+        inputs = inputs if noise is None else inputs + noise
+        log_factor, logit, *share_logits = self.layers(inputs * (4.0 * self.is_input)).T
+        select = partial(self.select, features)
+        sigma = (select("provisional_sigma") + log_factor).exp()
+
+        flow_share, part_share = ((2 * values - 3).sigmoid() for values in share_logits)
+        if noise is None:  # or the perceptron would make up for it in the training clips
+            part_share = part_share.maximum(SLIDE_SHARE * select("bareness"))
+        flow_distance, part_distance = (select(name).exp() for name in RIVAL_FEATURES)
+        is_open = (select("aligned_texture") / -DECISIVE_TEXTURE).exp() * (1 - select("is_sighted"))
+        squares = (flow_share * flow_distance).square() + (part_share * part_distance).square()
+        squares = is_open.square() * squares + self.predict_guess_sigma(features).square()
+        return Prediction(sigma, logit.sigmoid(), (squares + 1e-12).sqrt())
 
     def predict_guess_sigma(self, features: Tensor) -> Tensor:
-        """Return `Prediction.guess_sigma` (K,), given features (K, C)."""
+        """Return the sigma (K,) of the guess in a plain area, given features (K, C)."""
         texture = torch.stack([self.select(features, name) for name in TEXTURE_FEATURES])
         return self.select(features, "guess_sigma") * (-self.log_rates.exp() @ texture).exp()
 

@@ -3,8 +3,7 @@
 The rules apply in this order:
 
 1. The tracker gives a probability, and flags the points that it has lost.
-2. Two checks find the positions that are off their object, or whose colors contradict the query.
-   The error model shows or hides others where it is sure. At its query, a point is visible.
+2. `omni.tracking.errors.verdict` weighs all evidence. At its query, a point is visible.
 3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 4. Manual edits override all of this.
@@ -24,7 +23,6 @@ from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
@@ -66,7 +64,7 @@ class Origins(ArrayRecord):
 
 
 class VisibilityRules:
-    """Applies the rules 2 and 3 to the tracks of one video.
+    """Applies rule 3 to the tracks of one video, and checks them by masks and other tracks.
 
     Args:
         scene: Properties of the video.
@@ -102,21 +100,10 @@ class VisibilityRules:
         source = tracks.source[..., 0].cpu().numpy()
         return self._upload(self.scene.find_off_object(queries, frames, xy, source))
 
-    def check_colors(
-        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate, is_excused: Tensor
-    ) -> Tensor:
-        """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
-        tested = tracks.unverified & ~tracks.lost & ~is_excused
-        tested &= self._is_observable(origins, frames, tracks.xy)
-        is_assumed = has_trait(tracks.source[..., 0], Trait.ASSUMED)
-        return self.colors.find_contradictions(
-            origins.frame, origins.xy, frames, tracks.xy, tested, is_assumed
-        )
-
     def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks at times (M,) that are visible at their query, but only if observable."""
         at_query = measure_elapsed(origins.time, times) == 0
-        observable = self._is_observable(origins, times, tracks.xy)
+        observable = self.is_observable(origins, times, tracks.xy)
         visibility = tracks.visibility.masked_fill(at_query, 1) * observable
         return replace(tracks, visibility=visibility, lost=tracks.lost & ~at_query)
 
@@ -213,7 +200,7 @@ class VisibilityRules:
             is_confirmed[rows] = confirmed
         return is_confirmed
 
-    def _is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
+    def is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
         """Return an (N, M) mask of the positions (N, M, 2) that rule 3 does not hide."""
         unobservable = self._find_unobservable(origins, times, xy)
         return ~torch.stack(list(unobservable.values())).any(0)

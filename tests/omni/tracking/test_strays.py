@@ -26,9 +26,7 @@ def follow(end=FAR, visibility=0.1, sigma=50.0, start=(25.0, 30.0), second=None)
     tracks = TrackEstimate.from_positions(
         torch.tensor([[end]]), torch.tensor([[visibility]]), torch.tensor([[sigma]])
     )
-    returned = strays.apply(
-        Origins(torch.zeros(1), torch.tensor([start])), np.array([1]), tracks, 0 * tracks.sigma
-    )
+    returned = strays.apply(Origins(torch.zeros(1), torch.tensor([start])), np.array([1]), tracks)
     assert torch.equal(returned.visibility, tracks.visibility)
     return tuple(returned.xy[0, 0].tolist())
 

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import numpy as np
+import pytest
 
 from omni.apps.measure.centers import track_center
 from omni.geometry.coords import length, pixel_centers
@@ -48,11 +49,12 @@ def test_a_covered_part_raises_sigma_by_the_shift_that_it_causes():
     np.testing.assert_allclose(tracks.sigma[0, [5, 9]], errors, rtol=0.3)
 
 
-def test_an_outline_that_always_changes_is_believed_with_a_larger_sigma():
-    radii = 30 + 5 * np.sin(2 * np.pi * np.arange(20) / 7)
+@pytest.mark.parametrize(("swing", "is_believed"), [(1.5, True), (5, False)])
+def test_an_outline_that_always_changes_is_believed_as_far_as_its_sigma_allows(swing, is_believed):
+    radii = 30 + swing * np.sin(2 * np.pi * np.arange(20) / 7)
     masks = {t: np.uint8(length(pixel_centers(SIZE) - CENTERS[t]) < radii[t]) for t in range(20)}
     tracks = track(masks)
-    assert find_believed(tracks).all() and tracks.sigma.min() > 3
+    assert (find_believed(tracks) == is_believed).all() and tracks.sigma.min() > 0.6 * swing
 
 
 def test_an_object_that_leaves_the_frame_is_not_believed():

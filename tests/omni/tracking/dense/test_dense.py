@@ -129,7 +129,7 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, build,
 def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(
     factory, field, monkeypatch, lost
 ):
-    monkeypatch.setattr("omni.tracking.steps.judge_tracks", lambda prediction, tracks, *_: tracks)
+    monkeypatch.setattr("omni.tracking.steps.judge_tracks", lambda _, found, size: found.tracks)
     config = make_query_config()
     build = partial(factory.build, config, field)
     tracker = factory.get_tracker(config, field)

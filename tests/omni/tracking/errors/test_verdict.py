@@ -1,5 +1,7 @@
 """The checks decide provisionally, and the error model overrules them only where it is sure."""
 
+from dataclasses import fields
+
 import numpy as np
 import pytest
 import torch
@@ -7,12 +9,60 @@ from scipy.stats import multivariate_t
 
 from omni.correspondences import verdict as long_tracks
 from omni.correspondences.interface import Selection
-from omni.correspondences.sources import IMPORTED, OWN, RIGID, SURFACE
-from omni.tracking.errors.evidence import Checks
+from omni.correspondences.sources import IMPORTED, LONG_TRACKS, OWN, RIGID, SURFACE
+from omni.tracking.errors.evidence import Checks, Evidence
 from omni.tracking.errors.model import Prediction
-from omni.tracking.errors.verdict import apply_checks, judge_tracks
-from omni.tracking.interface import TrackEstimate
+from omni.tracking.errors.patches import PatchComparison
+from omni.tracking.errors.rivals import Departures, RivalDistances
+from omni.tracking.errors.verdict import judge_tracks
+from omni.tracking.extrapolation import Extrapolation
+from omni.tracking.interface import SourceEvidence, TrackEstimate
+from omni.tracking.refinement.refiner import AlignmentEvidence
 from omni.tracking.result import finish_tracks
+
+SIZE = 512, 512
+
+
+def make_zeros(record, *shape):
+    is_mask = {"is_contradicted", "shows_shadows"}
+    types = (torch.bool if field.name in is_mask else None for field in fields(record))
+    return record(*(torch.zeros(shape, dtype=dtype) for dtype in types))
+
+
+class FixedModel:
+    def __init__(self, *prediction):
+        self.prediction = Prediction(*torch.tensor(prediction)[:, None])
+
+    def stack(self, features):
+        return features
+
+    def __call__(self, features):
+        return self.prediction
+
+
+def decide(visibility, predicted, finding=None, sigma=1.0, guess_sigma=0.0, **options):
+    """Judge a position whose provisional sigma is 2 px, at twice the reference size."""
+    ones = torch.ones(1, 1)
+    tracks = TrackEstimate.from_positions(torch.zeros(1, 1, 2), visibility * ones, 2 * ones)
+    tracks.aspect[:], tracks.correlation[:] = 2, 0.5
+    tracks.source[:] = options.get("source", LONG_TRACKS)
+    evidence = Evidence(
+        tracks,
+        torch.zeros(1, 2),
+        torch.zeros(1).bool(),
+        *(make_zeros(record, 1) for record in (Extrapolation, Departures)),
+        *(make_zeros(record, 1, 1) for record in (RivalDistances, SourceEvidence)),
+        *(make_zeros(record, 1, 1) for record in (AlignmentEvidence, PatchComparison)),
+        Checks.make_empty(tracks),
+    )
+    evidence.rivals.layer[:] = options.get("layer_distance", 0)
+    if finding:
+        (vars(evidence.checks) | vars(evidence.patches))[finding][:] = True
+    return judge_tracks(FixedModel(sigma, predicted, guess_sigma), evidence, SIZE)
+
+
+def judge(*arguments, **options):
+    return finish_tracks(decide(*arguments, **options), elapsed=torch.ones(1, 1), size=SIZE)
 
 
 @pytest.mark.parametrize(
@@ -26,12 +76,7 @@ from omni.tracking.result import finish_tracks
     ],
 )
 def test_evidence_hides_or_loses_a_position_by_its_source(source, finding, is_visible, is_lost):
-    ones = torch.ones(1, 1)
-    estimate = TrackEstimate.from_positions(torch.zeros(1, 1, 2), ones, ones)
-    estimate.source[:] = source
-    checks = Checks.make_empty(estimate)
-    getattr(checks, finding)[:] = True
-    judged = apply_checks(estimate, checks)
+    judged = decide(1, 1.0, finding, source=source)
     assert (judged.visibility.item() > 0.5, judged.lost.item()) == (is_visible, is_lost)
 
     selection = Selection(np.zeros((1, 1, 2)), *np.ones((3, 1, 1)), np.full((1, 1), source))
@@ -39,20 +84,6 @@ def test_evidence_hides_or_loses_a_position_by_its_source(source, finding, is_vi
     getattr(evidence, finding)[:] = True
     long_tracks.judge_selection(selection, evidence)
     assert selection.visibility.item() == pytest.approx(judged.visibility.item())
-
-
-def judge(visibility, confidence, finding=None, sigma=1.0, guess_sigma=0.0, may_hide=True):
-    """Judge a position whose provisional sigma is 2 px, at twice the reference size."""
-    ones = torch.ones(1, 1)
-    tracks = TrackEstimate.from_positions(torch.zeros(1, 1, 2), visibility * ones, 2 * ones)
-    tracks.aspect[:], tracks.correlation[:] = 2, 0.5
-    checks = Checks.make_empty(tracks)
-    checks.is_excused[:] = not may_hide
-    if finding:
-        getattr(checks, finding)[:] = True
-    prediction = Prediction(*torch.tensor([[sigma], [confidence], [guess_sigma]]))
-    judged = judge_tracks(prediction, apply_checks(tracks, checks), checks, 2.0)
-    return finish_tracks(judged, elapsed=ones, size=(512, 512))
 
 
 @pytest.mark.parametrize(
@@ -79,12 +110,17 @@ def test_the_model_never_shows_what_a_check_has_refuted(finding):
 
 
 def test_nothing_is_hidden_by_its_appearance_if_that_is_not_checked():
-    assert judge(0.9, 0.01, may_hide=False).visible
+    assert judge(0.9, 0.01, "is_excused").visible
 
 
 def test_a_guess_is_visible_but_not_believed():
     judged = judge(0.9, 0.99, guess_sigma=50)
     assert judged.visible and judged.confidence < 0.1 and 100 < judged.sigma < 101
+
+
+def test_two_sigmas_reach_the_other_layer_whatever_the_model_says():
+    judged = judge(0.9, 0.99, sigma=0.1, layer_distance=40)
+    assert judged.visible and judged.sigma.item() == pytest.approx(20, abs=0.1)
 
 
 def test_an_error_far_beyond_the_measured_one_has_no_direction():

@@ -11,14 +11,12 @@ from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.sources import FIELD, RIGID
 from omni.geometry.coords import length, pixel_centers, resize_frame
 from omni.io.video.source import open_video
-from omni.tracking.errors.evidence import Checks
-from omni.tracking.errors.verdict import apply_checks
+from omni.tracking.errors.details import check_details
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
-from omni.tracking.visibility.details import check_details
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
@@ -61,12 +59,11 @@ def refine(tmp_path):
         queries = Templates.at_queries(starts, origins)
         found, _, _ = refiner.refine(queries, queries, np.array([1]), tracks)
         if verify:
-            checks = Checks.make_empty(found)
             small = np.stack([resize_frame(image, frames.region.size) for image in video])
-            checks.is_missing = check_details(
+            is_missing = check_details(
                 frames, ColorCheck(small), starts, origins, np.array([1]), found
             )
-            found = apply_checks(found, checks)
+            found = replace(found, mismatched=is_missing)
         return found.xy[:, 0].numpy() / SCALE, found
 
     return refine
@@ -183,8 +180,8 @@ def test_a_point_is_lost_where_its_dot_has_left_the_surface(refine):
     _, found = refine(
         texture(PIXELS) / 2 + dot, texture(PIXELS) / 2, POINTS, sigma=0.2, verify=True
     )
-    assert found.lost[0] and found.mismatched[0]
-    assert not found.lost[length(POINTS - POINTS[0]) > 5].any()
+    assert found.mismatched[0]
+    assert not found.mismatched[length(POINTS - POINTS[0]) > 5].any()
 
 
 @pytest.mark.parametrize("surface", ["plain", "texture", "dots"])
@@ -193,7 +190,7 @@ def test_blur_and_shade_contradict_nothing(refine, surface, blur, gain):
     dots = 50.0 + 180 * (length(PIXELS[:, :, None] - POINTS[:3]).min(2) < 4)
     first = {"plain": 0 * dots + 90, "texture": texture(PIXELS), "dots": dots}[surface]
     _, found = refine(first, gain * cv2.blur(first, blur), POINTS, sigma=0.2, verify=True)
-    assert found.visible.all() and not found.mismatched[:3].any() and found.mismatched.sum() <= 6
+    assert not found.mismatched[:3].any() and found.mismatched.sum() <= 6
 
 
 def test_the_kernel_equals_the_tensor_operations_also_at_borders_and_spots(refine, monkeypatch):
