@@ -64,23 +64,22 @@ _CYCLE = "outdoors limbs mixed walk outdoors limbs desk walk travel mixed wheels
 _OTHERS = "patterns travel markers walk limbs outdoors patterns markers".split()
 
 RECIPES = (
-    *(Recipe(layout, 1000 + k, 16 + 4 * (k % 5)) for k, layout in enumerate(_CYCLE) if k % 3),
-    *(Recipe("markers", seed, 16 + 4 * (seed % 5)) for seed in range(1064, 1067)),
+    *(Recipe(_CYCLE[k], 1000 + k, 16 + 4 * (k % 5)) for k in (1, 2, 5, 10)),
+    *(Recipe("markers", seed, 16 + 4 * (seed % 5)) for seed in (1064, 1065)),
     # The variety of the scenes matters more than their size.
     *(
         Recipe(layout, 1100 + k, 14 + 3 * (k % 4), (144, 192), max_scale=1)
-        for k, layout in enumerate(_CYCLE + _OTHERS + _CYCLE)
+        for k, layout in enumerate(_CYCLE + _OTHERS + _CYCLE[:7])
     ),
-    *(Recipe("backdrop", 1200 + k, 12, (144, 192), max_scale=1) for k in range(8)),
-    *(Recipe("blank", 1300 + k, 12, (144, 192), max_scale=1) for k in range(8)),
-    *(Recipe("screen", 1400 + k, 10, (144, 192), max_scale=1) for k in range(7)),
-    *(Recipe("throws", 1500 + k, 8, (144, 192), max_scale=1) for k in range(6)),
+    *(Recipe("backdrop", 1200 + k, 12, (144, 192), max_scale=1) for k in range(6)),
+    *(Recipe("blank", 1300 + k, 12, (144, 192), max_scale=1) for k in range(6)),
+    *(Recipe("screen", 1400 + k, 10, (144, 192), max_scale=1) for k in range(5)),
+    *(Recipe("throws", 1500 + k, 8, (144, 192), max_scale=1) for k in range(5)),
     *(Recipe("insects", 1600 + k, 12 + 4 * (k % 2), (144, 192), max_scale=1) for k in range(12)),
     *(Recipe("shadows", 1700 + k, 12, (144, 192), max_scale=1) for k in range(5)),
     Recipe("outdoors", 2001, 100, (128, 176), max_scale=1),
     Recipe("desk", 2002, 120, (128, 176), max_scale=1),
     Recipe("limbs", 2003, 100, (128, 176), max_scale=1),
-    Recipe("markers", 2004, 100, (128, 176), max_scale=1),
 )
 """The clips of the shipped model."""
 
