@@ -12,7 +12,7 @@ import math
 import re
 import tomllib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from benchmarks.accuracy.command import make_parser, make_workspace, require_networks, run_command
 from benchmarks.accuracy.comparison import Key, compare_cpu_times, compare_figures, score_jobs
@@ -37,7 +37,10 @@ SWITCHES = {
 }
 """Switch of every mechanism, by dotted key."""
 
-FURTHER_MEASURES = "followed", "astray", "confidently wrong"
+METHODS = "optimize", "track"
+"""Methods of `omni benchmark` that the table shows."""
+
+FURTHER_MEASURES = "followed", "astray", "confidently wrong", "sigma loss"
 """Measures that the table shows after the main one, if the suite reports them."""
 
 _TABLE = re.compile(r"(<!-- mechanisms -->\n).*?(<!-- /mechanisms -->)", re.DOTALL)
@@ -114,7 +117,10 @@ def measure(study: Study, workspace: Workspace) -> Iterator[Row]:
     without = Variant(checkout, (f"{switch}={SWITCHES[switch].off}",))
 
     commit = code_revision()
-    suites = select_suites([*study.real, *study.generated])
+    suites = [
+        replace(s, methods=[m for m in s.methods if m in METHODS], modes=s.modes[:1])
+        for s in select_suites([*study.real, *study.generated])
+    ]
     # The unchanged preset goes first, because all studies share its stages.
     jobs = track_suites(suites, [with_it, without], workspace)
     for job in (job for job in jobs if job.variant == with_it):

@@ -123,15 +123,17 @@ def test_only_pairs_that_cannot_compose_their_flow_start_from_the_alignment():
     assert list_aligned(film_blurred_bump(), [[4, 6]]) == [(3, 7), (7, 3)]
 
 
-@pytest.mark.parametrize("flow_rows", [48, 96])
-def test_flow_crosses_a_jump_between_key_frames(tmp_path, flow_rows):
+@pytest.mark.parametrize(("flow_rows", "aligns"), [(48, True), (96, True), (48, False)])
+def test_flow_crosses_a_jump_between_key_frames_only_by_the_alignment(tmp_path, flow_rows, aligns):
     xs = np.arange(24) / 8 + 60 * (np.arange(24) > 12)
     np.save(tmp_path / "clip.npy", film(xs))
-    flow = FlowConfig("search", resolution=flow_rows, pairs="sparse", max_gap=4, workers=1)
+    flow = FlowConfig("search", resolution=flow_rows, max_gap=4, workers=1, align_jumps=aligns)
     config = Config(data=DataConfig(resolution=48), flow=flow)
     store = prepare(tmp_path / "clip.npy", tmp_path / "run", config, progress=False)
     assert store.meta("frames")["cuts"] == []
     assert {12, 13} <= set(store.key_frames) and len(store.key_frames) < 12
-    for k, (source, target) in enumerate(store.pairs):
-        shift = (xs[source] - xs[target]) / 2, 0
-        assert np.median(decode_flow(store.flow[k]), (0, 1)) == pytest.approx(shift, abs=0.5)
+    errors = [
+        np.median(decode_flow(store.flow[k]), (0, 1)) - ((xs[source] - xs[target]) / 2, 0)
+        for k, (source, target) in enumerate(store.pairs)
+    ]
+    assert (np.abs(errors).max() < 0.5) == aligns

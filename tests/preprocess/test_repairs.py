@@ -1,5 +1,6 @@
 """Each automatic repair of the flow has a switch, and spares footage that resembles its own."""
 
+import cv2
 import numpy as np
 import pytest
 from footage import SIZE, pan
@@ -71,3 +72,17 @@ def test_flat_regions_can_be_switched_off(analyze):
     filled, plain = analyze(frames)[1], analyze(frames, "flow.fill_flat_regions=false")[1]
     assert (filled != plain).any()
     assert filled[CENTER].mean(0) == pytest.approx((2, 0), abs=0.2)
+
+
+def test_the_rest_test_can_be_switched_off(analyze):
+    frames = np.where(WINDOW, 140 + 0.7 * DETAIL, GROUND)
+    tested, untested = analyze(frames)[1], analyze(frames, "flow.test_rest=false")[1]
+    assert tested[CENTER, 0].mean() < -0.5 and not untested[CENTER].any()
+
+
+def test_moving_light_can_be_switched_off(analyze):
+    grain = np.random.default_rng(1).normal(150, 6, SIZE)
+    light = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(6, 3, 0)]) / 140
+    settings = "data.remove_fixed_pattern=false", "flow.zero_static_background=false"
+    on, off = (analyze(grain * light, *settings, f"flow.match_light={v}")[1] for v in (True, False))
+    assert length(on).mean() < length(off).mean() / 3
