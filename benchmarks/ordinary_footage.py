@@ -2,7 +2,9 @@
 
     python benchmarks/ordinary_footage.py --runs runs/ordinary --clips shutter_freeze
 
-The exit code is 1 if a clip fails. See docs/benchmark.md for the clips and the measures.
+A visible position is *followed* within 3 px, and *wrong* beyond both 3 px and 4 sigma. A clip
+passes with at most 10% wrong, and 75% followed both on a grid and at strong corners. On `dark_wall`
+and `dappled_light`, corners suffice. The exit code is 1 if a clip fails.
 """
 
 import argparse

@@ -3,7 +3,9 @@
     python benchmarks/surfaces.py --runs runs/surfaces --clips tabletop belt
 
 The *subject* of a clip is its table, or else its moving part. Queries lie in the first frame, which
-is not scored. See docs/benchmark.md for the measures, and for comparing two versions of omni.
+is not scored. *Cups right* is the share of the cups' points that end visible and within 4 px, and
+*motion kept* is the least-squares factor from true to reported displacements. To score another
+checkout, write the clips with `--render-only`, and put that checkout in `PYTHONPATH`.
 """
 
 import argparse
