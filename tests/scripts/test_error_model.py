@@ -42,7 +42,8 @@ def test_the_truth_follows_the_colors_at_any_speed(layout):
 def fit(error, **features):
     """Fit a model to errors (K,), and return what it predicts for them."""
     zeros = torch.zeros_like(error)
-    names = "provisional_sigma", "guess_sigma", "bareness", "is_sighted", *TEXTURE_FEATURES
+    names = "provisional_sigma", "guess_sigma", *TEXTURE_FEATURES
+    names += "bareness", "is_sighted", "is_assumed", "camera_distance"
     features = dict.fromkeys(names, zeros) | dict.fromkeys(RIVAL_FEATURES, zeros - 4) | features
     columns = torch.stack(list(features.values()), 1)
     examples = Examples(columns, error, zeros == 0, zeros == 0)

@@ -48,8 +48,15 @@ DECISIVE_TEXTURE = 1.0
 """Aligned texture at which the shares of these distances have fallen to 1/e. It decides between the
 answers also where real objects deform more than generated ones."""
 
+ASSUMED_FACTOR = 0.1
+"""Factor on those shares where a mask has assigned the query to a static surface or a rigid object.
+The other answers are then mostly a shadow and a passer-by."""
+
 SLIDE_SHARE = 0.4
 """Least share of the distance from a part, for a query on a bare line such as a thin leg."""
+
+MAX_SLIDE_PER_MOTION = 2.0
+"""Limit on that distance, relative to the track's own motion. A line that rests is scenery."""
 
 
 class Prediction(NamedTuple):
@@ -112,19 +119,28 @@ class ErrorModel(nn.Module):
         select = partial(self.select, features)
         sigma = (select("provisional_sigma") + log_factor).exp()
 
-        flow_share, part_share = ((2 * values - 3).sigmoid() for values in share_logits)
-        if noise is None:  # or the perceptron would make up for it in the training clips
-            part_share = part_share.maximum(SLIDE_SHARE * select("bareness"))
-        flow_distance, part_distance = (select(name).exp() for name in RIVAL_FEATURES)
+        by_flow, by_part = (
+            (2 * logits - 3).sigmoid() * select(name).exp()
+            for logits, name in zip(share_logits, RIVAL_FEATURES, strict=True)
+        )
         is_open = (select("aligned_texture") / -DECISIVE_TEXTURE).exp() * (1 - select("is_sighted"))
-        squares = (flow_share * flow_distance).square() + (part_share * part_distance).square()
-        squares = is_open.square() * squares + self.predict_guess_sigma(features).square()
+        if noise is None:  # the perceptron would make up for these in the training clips
+            by_part = by_part.maximum(self._predict_slide_sigma(features))
+            is_open *= ASSUMED_FACTOR ** select("is_assumed")
+        squares = is_open.square() * (by_flow.square() + by_part.square())
+        squares = squares + self.predict_guess_sigma(features).square()
         return Prediction(sigma, logit.sigmoid(), (squares + 1e-12).sqrt())
 
     def predict_guess_sigma(self, features: Tensor) -> Tensor:
         """Return the sigma (K,) of the guess in a plain area, given features (K, C)."""
         texture = torch.stack([self.select(features, name) for name in TEXTURE_FEATURES])
         return self.select(features, "guess_sigma") * (-self.log_rates.exp() @ texture).exp()
+
+    def _predict_slide_sigma(self, features: Tensor) -> Tensor:
+        """Return the sigma (K,) of the guess along a bare line, given features (K, C)."""
+        select = partial(self.select, features)
+        limit = MAX_SLIDE_PER_MOTION * select("camera_distance").exp()
+        return SLIDE_SHARE * select("bareness") * select("part_distance").exp().minimum(limit)
 
     def select(self, features: Tensor, name: str) -> Tensor:
         """Return one (K,) of the features (K, C)."""

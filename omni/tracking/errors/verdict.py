@@ -7,6 +7,7 @@ its training clips.
 Shapes: N queries, F frames. Lengths are in processing pixels.
 """
 
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -47,17 +48,17 @@ def judge_tracks(model: ErrorModel, evidence: Evidence, size: tuple[int, int]) -
         size: Processing size (h, w).
     """
     tracks, checks = evidence.tracks, evidence.checks
+    source = tracks.source[..., 0]
     scale = tolerance_scale(size)
     features = list_features(evidence, size)
     outputs = model(model.stack(features))
     prediction = Prediction(*(values.view_as(tracks.sigma) for values in outputs))
-    own_sigma = _adapt_to_real_footage(prediction.sigma, features)
+    own_sigma = _adapt_to_real_footage(prediction.sigma, features, source)
     sigma = own_sigma.hypot(prediction.guess_sigma).hypot(evidence.rivals.layer / (2 * scale))
     confidence = compute_confidence(prediction.visibility, sigma)
 
     # A check knows more than the model's features. A measurement that has reached another surface
     # has lost the point, whereas an assumed position is only covered.
-    source = tracks.source[..., 0]
     is_contradicted = evidence.has_other_appearance
     is_measured = ~has_trait(source, Trait.ASSUMED)
     visibility = tracks.visibility * weigh_visibility(source, checks.is_off_object, is_contradicted)
@@ -88,8 +89,14 @@ def judge_tracks(model: ErrorModel, evidence: Evidence, size: tuple[int, int]) -
     )
 
 
-def _adapt_to_real_footage(sigma: Tensor, features: Mapping[str, Tensor]) -> Tensor:
-    """Return the tracker's sigma (N, F), given the model's and the result of `list_features`."""
+def _adapt_to_real_footage(sigma: Tensor, features: Mapping[str, Tensor], source: Tensor) -> Tensor:
+    """Return the tracker's sigma (N, F), given the model's, its features and the sources."""
+    # A whole surface or object errs as its model does, however the tracks beside it scatter. And a
+    # static surface that rests in the image can hardly be off.
+    limit = features["chain_sigma"].where(has_trait(source, Trait.ASSUMED), math.inf)
+    limit = limit.minimum(features["travel"].where(has_trait(source, Trait.STATIONARY), math.inf))
+    sigma = sigma.minimum(limit.exp())
+
     # An aligned corner or a silhouette has measured its own error, which the model widens too much.
     certainty = (features["aligned_texture"] / MAX_CORNERNESS).maximum(features["is_sighted"])
     excess = (sigma / features["provisional_sigma"].exp()).clamp(min=1)

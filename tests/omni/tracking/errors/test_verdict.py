@@ -55,6 +55,9 @@ def decide(visibility, predicted, finding=None, sigma=1.0, guess_sigma=0.0, **op
         *(make_zeros(record, 1, 1) for record in (AlignmentEvidence, PatchComparison)),
         Checks.make_empty(tracks),
     )
+    evidence.sources.chain_sigma[:] = 4
+    evidence.texture.cornerness[:] = 8
+    evidence.alignment.gain[:] = options.get("gain", 0)
     evidence.rivals.layer[:] = options.get("layer_distance", 0)
     if finding:
         (vars(evidence.checks) | vars(evidence.patches))[finding][:] = True
@@ -121,6 +124,15 @@ def test_a_guess_is_visible_but_not_believed():
 def test_two_sigmas_reach_the_other_layer_whatever_the_model_says():
     judged = judge(0.9, 0.99, sigma=0.1, layer_distance=40)
     assert judged.visible and judged.sigma.item() == pytest.approx(20, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    ("options", "low", "high"),
+    [({}, 15, 25), ({"gain": 1}, 2, 3), ({"source": RIGID}, 4, 5), ({"source": SURFACE}, 0, 0.1)],
+    ids=["unmeasured", "aligned corner", "rigid object", "resting surface"],
+)
+def test_a_known_error_limits_the_predicted_one(options, low, high):
+    assert low < judge(0.9, 0.99, sigma=10.0, **options).sigma < high
 
 
 def test_an_error_far_beyond_the_measured_one_has_no_direction():
