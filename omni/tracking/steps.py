@@ -194,9 +194,8 @@ class QuerySteps[TrackerState: ArrayRecord]:
         extrapolation = self.texture_support.measure(frames, xy)
         state = self.tracker.start(home, xy, frames, extrapolation.is_plain)
 
-        def locate(rows: np.ndarray, t: int) -> Tensor:
-            located = self.tracker.track(state.subset(self._upload(rows)), home, np.array([t]))
-            return located.tracks.xy[:, 0]
+        def locate(rows: np.ndarray, t: int) -> TrackEstimate:
+            return self.tracker.track(state.subset(self._upload(rows)), home, np.array([t])).tracks
 
         return Points(
             origins=origins,

@@ -38,6 +38,7 @@ from omni.preprocess.flow.warp import estimate_rough_flow
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
 from omni.tracking.errors.parts import MovingParts
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
 __all__ = ["Departures", "RivalDistances", "Rivals"]
@@ -108,14 +109,14 @@ class Rivals:
         self._get_parts = locked_cache(find_parts, 4 * count)
 
     def start(
-        self, origins: Origins, span: range, locate: Callable[[np.ndarray, int], Tensor]
+        self, origins: Origins, span: range, locate: Callable[[np.ndarray, int], TrackEstimate]
     ) -> Departures:
         """Compare the answers shortly after, or before, some queries.
 
         Args:
             origins: The queries.
             span: Frames of their window.
-            locate: Returns the positions (n, 2) that the tracker gives some rows (n,) in a frame.
+            locate: Returns the tracker's estimate (n, 1) for some rows (n,) in a frame.
         """
         store = self._scene.store
         starts, points = origins.frame.cpu().numpy(), origins.xy.cpu().numpy()
@@ -127,12 +128,14 @@ class Rivals:
             probe = _choose_probe(span, t)
             if probe == t or min(store.size) < MIN_FLOW_SIDE_PX:
                 continue
-            tracked = locate(rows, probe).cpu().numpy()
+            estimate = locate(rows, probe)
+            tracked, is_seen = (v[:, 0].cpu().numpy() for v in (estimate.xy, estimate.visible))
             moved = points[rows]
             step = 1 if probe > t else -1
             for pair in pairwise(range(t, probe + step, step)):
                 moved = _move(moved, self._get_flow(*pair))
-            flow_speed[rows] = self._measure_speed(moved - tracked, probe - t)
+            # Where the point is hidden by then, the flow has followed its occluder.
+            flow_speed[rows] = is_seen * self._measure_speed(moved - tracked, probe - t)
             flow_support[rows] = _compare_matches(store, t, points[rows], probe, moved, tracked)
             if store.meta("frames").get("two_layers"):
                 flow = estimate_scene_flow(store.frames[t], store.frames[probe])

@@ -10,6 +10,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.field.windows import Windows
 from omni.geometry.coords import pixel_centers
 from omni.tracking.errors.rivals import Rivals
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
 SPAN = range(6)
@@ -39,14 +40,15 @@ def measure(write_store, tmp_path_factory):
     tracks = LongTracks(paths, ones, ones, 0 * ones.byte(), 0 * ones, ones, torch.arange(len(ones)))
     rivals = Rivals(SceneAnalysis(store), Windows([SPAN]), lambda span: tracks)
 
-    def measure(query, speed):
+    def measure(query, speed, visibility=1.0):
         origins = Origins(torch.zeros(1), torch.tensor([query]))
 
         def locate(rows, t):
-            return origins.xy + torch.tensor([speed * t, 0])
+            xy = origins.xy[:, None] + torch.tensor([speed * t, 0])
+            return TrackEstimate.from_positions(xy, visibility * ones[:1, :1], ones[:1, :1])
 
         departures = rivals.start(origins, SPAN, locate)
-        distances = rivals.measure(origins, departures, SPAN, np.array([5]), locate(0, 5)[:, None])
+        distances = rivals.measure(origins, departures, SPAN, np.array([5]), locate(0, 5).xy)
         return {k: v.item() for k, v in (vars(departures) | vars(distances)).items()}
 
     return measure
@@ -57,6 +59,10 @@ def test_the_plain_flow_leaves_a_track_that_an_assumption_holds_at_rest(measure)
     assert held["flow"] == pytest.approx(10, abs=1.5) and held["flow_support"] > 1
     assert right["flow"] < 1 and right["flow_support"] <= 0
     assert right["camera"] == pytest.approx(10, abs=0.2) and held["part"] == 0
+
+
+def test_the_plain_flow_is_no_answer_for_a_point_that_is_covered_by_then(measure):
+    assert measure(ON_BOX, 0, visibility=0.1)["flow"] == 0
 
 
 def test_a_query_beside_an_outline_has_two_answers(measure):
