@@ -103,13 +103,15 @@ def fill_hidden(image: np.ndarray, hidden: np.ndarray) -> np.ndarray:
     return np.where(is_clear, image, np.rint(filled).astype(np.uint8))
 
 
-def write_fence(store: Store, frames_key: str, video: VideoSource) -> None:
-    """Save the wires of a video, for the stored frames with some key.
+def write_fence(store: Store, frames_key: str, video: VideoSource) -> bool:
+    """Save the wires of a video for the stored frames with some key; return whether it has any.
 
     Raises:
         OmniError: A frame cannot be decoded, or the file cannot be written.
     """
-    _locate(store, frames_key).save({"mask": find_wires(read_samples(video, MAX_SIDE_PX)[0])})
+    wires = find_wires(read_samples(video, MAX_SIDE_PX)[0])
+    _locate(store, frames_key).save({"mask": wires})
+    return bool(wires.any())
 
 
 def read_fence(store: Store) -> np.ndarray | None:

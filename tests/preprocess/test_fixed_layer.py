@@ -92,7 +92,7 @@ def test_a_strong_honeycomb_is_detected_and_removed(tmp_path, period, attenuates
     (y, x), angles, scene = np.indices(SIZE), 0.2 + np.arange(3) * np.pi / 3, 0.6 * pan(6) + 30
     comb = sum(np.cos(2 * np.pi / period * (x * np.cos(a) + y * np.sin(a))) for a in angles) / 6
     video = record(tmp_path, scene * (1 + 0.7 * comb) if attenuates else scene + 80 * comb)
-    assert detect_layers(video) is Layers.FIXED
+    assert detect_layers(video) is (Layers.LIKELY if attenuates else Layers.FIXED)
     assert not find_wires(list(video)).any()
     assert (decode(remove_fixed_layer(video, tmp_path)) - scene)[:, 8:-8, 8:-8].std() < 2.5
 

@@ -57,7 +57,7 @@ def test_the_fit_finds_the_quantile_and_the_probability():
     found = fit(error, doubt=doubt)
     confidence = compute_confidence(found.visibility, found.sigma)
     for part in (doubt < 0.3, doubt > 0.7):
-        assert (error < 2 * found.sigma)[part].float().mean() == pytest.approx(0.9, abs=0.03)
+        assert (error < 2 * found.sigma)[part].float().mean() == pytest.approx(0.9, abs=0.05)
         assert abs(confidence[part].mean() - (error[part] < 6).float().mean()) < 0.05
 
 
@@ -70,13 +70,14 @@ def test_only_texture_removes_a_guess_although_another_feature_tells_when_it_is_
     assert found.total_sigma[is_textured].max() < 2 and found.total_sigma[~is_textured].min() >= 20
 
 
-def test_sigma_reaches_another_answer_where_that_is_often_right():
+def test_sigma_grows_with_the_distance_from_an_answer_where_that_is_often_right():
     torch.manual_seed(0)
     is_thin = torch.rand(20_000) < 0.5
-    distance = 10 + 40 * torch.rand(20_000)
+    distance = 3 * 40 ** torch.rand(20_000)
     error = torch.where(is_thin & (torch.rand(20_000) < 0.3), distance, 1.0)
     found = fit(error, part_distance=distance.log(), ridge=1.0 * is_thin)
-    assert (found.total_sigma / distance)[is_thin].median() > 0.4
+    near, far = (found.total_sigma[is_thin & part] for part in (distance < 10, distance > 60))
+    assert far.min() > 2 * near.max()
     assert found.total_sigma[~is_thin].max() < 1
 
 

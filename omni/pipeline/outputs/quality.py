@@ -272,6 +272,11 @@ def _find_video_problems(store: Store, faults: dict[str, np.ndarray]) -> Iterato
         if mask.any():
             ranges = store.timeline.format_frames(np.flatnonzero(mask).tolist())
             yield f"{name} frames: {_join(ranges.split(', '))}", remedies[name]
+    if store.meta("frames").get("may_be_ground"):
+        yield (
+            "a pattern was removed as a fence, but may be tiles under moving light: sigma is large",
+            "add --set data.remove_fixed_pattern=true for a fence, or false for tiles",
+        )
     if store.meta("frames").get("two_layers") and store.meta("frames").get("fixed_layer"):
         yield (
             "a fixed layer could be removed only in part, and points may stick to what is left",

@@ -56,10 +56,10 @@ def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
     stage.meta["fixed_layer"] = job.removes_layer
     if job.removes_layer:
         stage.meta["two_layers"] = leaves_residue(*job.layer_inputs)
-        is_automatic = job.config.data.remove_fixed_pattern == "auto"
-        stage.meta["may_be_ground"] = is_automatic and job.layers is Layers.LIKELY
         log.info("removing a layer that is fixed in the image")
-        write_fence(job.store, stage.key, job.layer_inputs[0])
+        has_wires = write_fence(job.store, stage.key, job.layer_inputs[0])
+        is_guess = has_wires and job.config.data.remove_fixed_pattern == "auto"
+        stage.meta["may_be_ground"] = is_guess and job.layers is Layers.LIKELY
     else:
         stage.meta["two_layers"] = job.layers is not Layers.ONE
     # A cutout moves with its object.

@@ -14,6 +14,7 @@ SIZE = 144, 192
 Y, X = np.indices(SIZE, np.float32) + 0.5
 COUNT = 12
 ABSENT_ERROR_PX = 12
+REMOVAL = "data.remove_fixed_pattern"
 
 
 def make_texture(seed, blur, contrast):
@@ -121,10 +122,10 @@ SCENES = {
 }
 
 
-def track(frames, truth, folder):
+def track(frames, truth, folder, *settings):
     frames = np.array(frames)
     video = np.rint(frames + np.random.default_rng(0).normal(0, 1, frames.shape)).clip(0, 255)
-    settings = ["data.resolution=0", "sampling.num_tracks=2000"]
+    settings = ["data.resolution=0", "sampling.num_tracks=2000", *settings]
     video = np.uint8(video)[..., None].repeat(3, -1)
     run = omni.track(video, folder, config="draft", overrides=settings, previews=False)
     return run.tracks(np.c_[np.zeros(len(truth)), truth[:, 0, ::-1]])
@@ -145,3 +146,12 @@ def test_ground_beside_a_moving_object_keeps_its_small_sigma(tmp_path):
     truth = slide(find_box(20, 30, 120, 44), (0, 0), len(frames))
     tracks = track(frames, truth, tmp_path)
     assert tracks.visible.all() and np.quantile(tracks.sigma, 0.9) < 0.5
+
+
+@pytest.mark.parametrize("setting", ["auto", "true"])
+def test_a_gray_fence_may_be_tiles_until_the_user_says_otherwise(tmp_path, setting):
+    tracks = track(*film_gray_tiles_under_moving_light(), tmp_path, f"{REMOVAL}={setting}")
+    warnings = omni.load(tmp_path).report["stages"]["quality"]["warnings"]
+    travel = np.linalg.norm(tracks.tracks[:, -1] - tracks.tracks[:, 0], axis=-1)
+    covers_rest = np.mean(2 * tracks.sigma[:, -1] > 0.99 * travel) > 0.9
+    assert covers_rest == any("tiles" in warning for warning in warnings) == (setting == "auto")

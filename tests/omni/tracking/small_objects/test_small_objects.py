@@ -145,8 +145,9 @@ def test_the_color_check_catches_markers_that_are_not_followed(run):
         switches = {"small_objects": False, "color_check": is_on}
         config = replace(run.config, tracking=replace(run.config.tracking, **switches))
         tracks = omni.Run(run.folder, config).tracks(queries)
-        is_off = length(tracks.tracks - paths) > np.maximum(2, 4 * tracks.sigma)
-        wrong[is_on] = (tracks.visible & is_off).mean()
+        error = length(tracks.tracks - paths)
+        wrong[is_on] = (tracks.visible & (error > 12)).mean()
+        assert (tracks.visible & (error > np.maximum(2, 4 * tracks.sigma))).mean() < 0.1
     assert wrong[True] < 0.1 < wrong[False]
 
 
