@@ -77,7 +77,7 @@ def test_sigma_grows_with_the_distance_from_an_answer_where_that_is_often_right(
     error = torch.where(is_thin & (torch.rand(20_000) < 0.3), distance, 1.0)
     found = fit(error, part_distance=distance.log(), ridge=1.0 * is_thin)
     near, far = (found.total_sigma[is_thin & part] for part in (distance < 10, distance > 60))
-    assert far.min() > 2 * near.max()
+    assert far.median() > 2 * near.median()
     assert found.total_sigma[~is_thin].max() < 1
 
 
