@@ -41,8 +41,7 @@ from omni.tracking.extrapolation import (
     Extrapolation,
     TextureSupport,
 )
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
+from omni.tracking.interface import Origins, TrackEstimate
 
 __all__ = ["AmbiguityCheck"]
 

@@ -18,6 +18,7 @@ from omni.geometry.records import ArrayRecord
 __all__ = [
     "VISIBLE_PROBABILITY",
     "Located",
+    "Origins",
     "SourceEvidence",
     "TrackEstimate",
     "WindowTracker",
@@ -25,6 +26,24 @@ __all__ = [
 
 VISIBLE_PROBABILITY = 0.5
 """Visibility above which a point counts as visible."""
+
+
+@dataclass
+class Origins(ArrayRecord):
+    """Where tracks start.
+
+    Attributes:
+        time: (N,) times of the queries.
+        xy: (N, 2) positions in the nearest frames, in processing pixels.
+    """
+
+    time: Tensor
+    xy: Tensor
+
+    @property
+    def frame(self) -> Tensor:
+        """(N,) indices of the frames nearest to the queries."""
+        return self.time.round().long()
 
 
 @dataclass

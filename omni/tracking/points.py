@@ -13,9 +13,9 @@ from omni.correspondences.contradiction import QueryColors
 from omni.geometry.records import ArrayRecord
 from omni.tracking.errors.rivals import Departures
 from omni.tracking.extrapolation import Extrapolation
+from omni.tracking.interface import Origins
 from omni.tracking.refinement.refiner import Templates
 from omni.tracking.small_objects.tracker import Pursuits
-from omni.tracking.visibility.rules import Origins
 
 __all__ = ["Exit", "Points"]
 

@@ -47,7 +47,7 @@ from omni.tracking.errors.patches import PatchComparison, compare_patches
 from omni.tracking.errors.rivals import Rivals
 from omni.tracking.errors.verdict import judge_tracks
 from omni.tracking.extrapolation import TextureSupport
-from omni.tracking.interface import Located, SourceEvidence, TrackEstimate, WindowTracker
+from omni.tracking.interface import Located, Origins, SourceEvidence, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
 from omni.tracking.refinement.refiner import (
     TYPICAL_ERROR,
@@ -61,7 +61,7 @@ from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.strays import StrayReturn
-from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
+from omni.tracking.visibility.rules import VisibilityRules, measure_elapsed
 
 __all__ = ["QuerySteps"]
 

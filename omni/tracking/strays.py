@@ -22,8 +22,7 @@ from omni.geometry.coords import inside, length, locate_pixels
 from omni.geometry.labels import dilate_square, touches_border
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
+from omni.tracking.interface import Origins, TrackEstimate
 
 __all__ = ["StrayReturn"]
 

@@ -38,8 +38,7 @@ from omni.preprocess.flow.warp import estimate_rough_flow
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
 from omni.tracking.errors.parts import MovingParts
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
+from omni.tracking.interface import Origins, TrackEstimate
 
 __all__ = ["Departures", "RivalDistances", "Rivals"]
 

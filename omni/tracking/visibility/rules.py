@@ -13,7 +13,7 @@ Dense tracks interpolate the results of the rules 1 to 3 between their nodes.
 Shapes: N queries, T frames, M times, S keypoints. Queries are (t, y, x) in original pixels.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import numpy as np
 import torch
@@ -24,16 +24,14 @@ from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
-from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import locked_property
 from omni.tracking.errors.distribution import compute_confidence
-from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+from omni.tracking.interface import VISIBLE_PROBABILITY, Origins, TrackEstimate
 from omni.tracking.result import limit_sigma
 
 __all__ = [
-    "Origins",
     "VisibilityRules",
     "hide_outside",
     "measure_elapsed",
@@ -43,24 +41,6 @@ __all__ = [
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
-
-
-@dataclass
-class Origins(ArrayRecord):
-    """Where tracks start.
-
-    Attributes:
-        time: (N,) times of the queries.
-        xy: (N, 2) positions in the nearest frames, in processing pixels.
-    """
-
-    time: Tensor
-    xy: Tensor
-
-    @property
-    def frame(self) -> Tensor:
-        """(N,) indices of the frames nearest to the queries."""
-        return self.time.round().long()
 
 
 class VisibilityRules:

@@ -12,8 +12,7 @@ from omni.field.windows import Windows
 from omni.geometry.coords import pixel_centers
 from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.extrapolation import Extrapolation, TextureSupport
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
+from omni.tracking.interface import Origins, TrackEstimate
 from scripts.synthetic.clip import make_clip
 
 QUERY = torch.tensor([(64.0, 48)])

@@ -10,9 +10,8 @@ from footage import SIZE, pan
 from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.background import KnownBackground
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.tracking.interface import TrackEstimate
+from omni.tracking.interface import Origins, TrackEstimate
 from omni.tracking.strays import StrayReturn
-from omni.tracking.visibility.rules import Origins
 
 Y, X = np.indices(SIZE) + 0.5
 FAR = 20.0, 80.0

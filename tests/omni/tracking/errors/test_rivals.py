@@ -10,8 +10,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.field.windows import Windows
 from omni.geometry.coords import pixel_centers
 from omni.tracking.errors.rivals import Rivals
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
+from omni.tracking.interface import Origins, TrackEstimate
 
 SPAN = range(6)
 STEP = np.float32([2, 0])
