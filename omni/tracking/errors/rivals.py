@@ -194,7 +194,7 @@ def _compare_matches(
     store: Store, t: int, points: np.ndarray, probe: int, first: np.ndarray, second: np.ndarray
 ) -> np.ndarray:
     """Return the log (N,) of how much better one of two answers (N, 2) shows points (N, 2)."""
-    offsets = np.float32(WIDE_OFFSETS_PX * tolerance_scale(store.size) / 2)
+    offsets = WIDE_OFFSETS_PX * (tolerance_scale(store.size) / 2)
     own = sample_colors(store.frames[t], points, offsets).astype(np.float32)
     first_error, second_error = (
         (sample_colors(store.frames[probe], xy, offsets) - own).var(1).mean(1) + MIN_VARIANCE
