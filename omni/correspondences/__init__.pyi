@@ -1,4 +1,3 @@
 from .flow.chaining import STRICT as STRICT
 from .flow.chaining import chain_flows as chain_flows
 from .flow.graph import FlowGraph as FlowGraph
-from .interface import CONFIDENCE_RADIUS_PX as CONFIDENCE_RADIUS_PX

@@ -100,6 +100,15 @@ class LongTracks(ArrayRecord):
         per_frame = {k: values[:, columns] for k, values in vars(self).items() if k != "ids"}
         return replace(self, **per_frame)
 
+    def find_rows(self, ids: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the rows (L,) of some IDs (L,), and a mask of those that exist among the tracks.
+
+        The tracks' IDs must ascend. The row of a missing ID is valid, but that of another track.
+        """
+        own = self.ids.numpy()
+        rows = np.searchsorted(own[:-1], ids)
+        return rows, own[rows] == ids
+
     @property
     def starts(self) -> Tensor:
         """(M,) frame in which each track is most certain, usually the one it was tracked from."""

@@ -154,8 +154,8 @@ class AmbiguityCheck:
             return ambiguity
 
         tracks = self._read_long_tracks(span)
-        index = np.searchsorted(tracks.ids.numpy()[:-1], marks.ids)
-        has_ended = tracks.ids.numpy()[index] != marks.ids
+        index, lasts = tracks.find_rows(marks.ids)
+        has_ended = ~lasts
         paths = tracks.xy.numpy()[index]
         scale = tolerance_scale(self._size)
         # A long track ends once it has long been out of view, so the camera has moved on.

@@ -136,14 +136,12 @@ class MovingParts:
         is_interior = (distances < -INTERIOR_PX * self.scale).any(0)
         masks = [k for k, part in enumerate(self.parts) if part.is_mask]
         is_masked = (distances[masks] < 0).any(0)
-        all_ids = tracks.ids.numpy()
         for part, distance in zip(self.parts, distances, strict=True):
             reach = np.where(
                 is_masked, MARGIN_PX * self.scale if part.is_mask else -np.inf, part.reach
             )
             rows = np.flatnonzero((distance < reach) & ~is_interior)
-            index = np.searchsorted(all_ids[:-1], part.ids)
-            lasts = all_ids[index] == part.ids
+            index, lasts = tracks.find_rows(part.ids)
             if len(rows) and lasts.any():
                 cells = index[lasts, None], columns
                 paths, trust = tracks.xy.numpy()[cells], tracks.confidence.numpy()[cells]
