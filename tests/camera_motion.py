@@ -1,12 +1,17 @@
 """Known camera motions, for the tests of alignment and stabilization."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import cv2
 import numpy as np
 
 from omni.apps.shared.camera.alignment import ShotTracks, check_reference_points
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.stabilize import Transforms
+from omni.apps.stabilize.border_fill import BorderFiller
 from omni.apps.stabilize.estimation import fit_transforms
 
 NUM_FRAMES = 12
@@ -53,3 +58,12 @@ def from_matrices(matrices):
 
 def from_shifts(shifts):
     return from_matrices(np.array([[[1.0, 0, x], [0, 1, y], [0, 0, 1]] for x, y in shifts]))
+
+
+def make_filler(frames, camera, moving=None, flow=None):
+    """Lock frames on their `camera`, given masks of what moves. By default, no flow is reliable."""
+    size = frames[0].shape[:2]
+    moving = np.zeros((len(frames), *size), bool) if moving is None else moving
+    flow = flow or SimpleNamespace(size=size, compose=lambda t, s, xy: (xy, np.zeros(len(xy))))
+    footage = Footage(frames, moving.__getitem__, camera.shots, margin_px=0)
+    return BorderFiller(frames, camera, Aligner(FlowTracks(footage, flow), camera.matrices))

@@ -5,6 +5,8 @@ from types import SimpleNamespace
 import cv2
 import numpy as np
 
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.coords import locate_pixels
 from omni.geometry.region import Region
 
@@ -39,3 +41,9 @@ def make_scene(rider_speed=3):
 
     flow = SimpleNamespace(size=SIZE, compose=compose, has_pair=has_pair)
     return frames.astype(np.uint8), masks[0] & ~masks[1], masks[1], flow
+
+
+def make_flow(frames, masks, graph, region=None, shots=None):
+    """Bundle frames and masks (T, H, W) with a flow graph."""
+    shots = np.zeros(len(frames), int) if shots is None else shots
+    return FlowTracks(Footage(frames, masks.__getitem__, shots), graph, region)

@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Annotated
 
 from omni.apps.paint.options import check_shutter
-from omni.apps.shared.options import EncodingOptions, OutputVideo, RunOrVideo
+from omni.apps.shared.options import EncodingOptions, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
-from omni.errors import reject_options
-from omni.options import Arg, Device, MovedVideo
+from omni.errors import OmniError, reject_options
+from omni.options import Arg, Device, MovedVideo, OutputFile
 
 __all__ = ["COMMANDS", "paint"]
 
@@ -16,7 +16,7 @@ __all__ = ["COMMANDS", "paint"]
 def paint(
     run: RunOrVideo,
     /,
-    out: OutputVideo,
+    out: OutputFile,
     *,
     image: Path | None = None,
     frame: int | None = None,
@@ -34,6 +34,8 @@ def paint(
     video file.
 
     Args:
+        out: Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or
+            out.####.exr). With --rigid, .nk writes each patch's plane as a Nuke corner pin instead.
         image: Paint layer with alpha, an edited copy of a frame, or a folder of such images
             (default: the paint drawn in `omni view`).
         frame: Frame number that the image belongs to (default: the number in the image's file name,
@@ -61,7 +63,15 @@ def paint(
         reject_options("no --image is given", frame=frame)
     check_shutter(shutter)
     protect_inputs(out, run, image, video)
-    check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
+    if not (is_pin := out.suffix.lower() == ".nk"):
+        check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
+    elif not rigid:
+        raise OmniError(
+            f"a corner pin holds only the motion of a plane: add --rigid to write {out}"
+        )
+    else:
+        unused = {"keep_light": keep_light, "layer": layer, "shutter": shutter, **vars(encoding)}
+        reject_options("a corner pin has no pixels", **unused)
     folder, source = locate_run(run, video)
     check_inputs(device=device, image=image)
     with loading_libraries():
@@ -69,11 +79,17 @@ def paint(
         from omni.apps.paint.painted_frames import extract_paint_layers
         from omni.apps.paint.painting import Painter
         from omni.apps.paint.shutter import choose_shutter
+        from omni.apps.shared.tables import write_corner_pins
         from omni.pipeline import open_run
 
     painted_frames = read_painted_frames(image, frame, folder, source)
     painted = extract_paint_layers(painted_frames, source)  # validate before the slow tracking
     check_shots(painted_frames, folder, source)
+    if is_pin:
+        painter = Painter(open_run(run, source, device=device), painted, rigid)
+        write_corner_pins(out, source, list(painter.find_corner_pins()))
+        print_result(out)
+        return
     adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
     output = EditOutput(
         out, source, "layer" if layer else "edited", encoding.codec, encoding.crf, adds_color

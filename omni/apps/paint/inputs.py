@@ -5,11 +5,10 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.paint.painted_frames import read_painted_frame
 from omni.apps.shared.masks.annotations import list_viewer_images
+from omni.apps.shared.painted_images import read_painted_images
 from omni.errors import OmniError
-from omni.io.frame_matching import match_files_to_frames
-from omni.io.images.reading import list_images, read_layer
+from omni.io.images.reading import read_layer
 from omni.io.video.source import VideoSource
 from omni.pipeline import is_preprocessed
 from omni.storage.store import Store, assign_shots
@@ -23,18 +22,9 @@ def read_painted_frames(
     """Read the images of `--image`, or else the paint drawn in the viewer, by frame index."""
     if path is None:
         return {t: read_layer(file) for t, file in list_viewer_images(folder, "paint").items()}
-    files = list_images(path) if path.is_dir() else [path]
-    if not all(file.is_file() for file in files):
-        raise OmniError(f"--image {path} does not exist: pass an image file or a folder of images")
-    if frame is not None and len(files) > 1:
-        raise OmniError(
-            f"--frame applies to a single image, but {path} contains {len(files)}: omit "
-            "--frame and put the frame numbers in the file names"
-        )
-    frames = (
-        match_files_to_frames(files, source) if frame is None else [source.timeline.index(frame)]
-    )
-    return {t: read_painted_frame(file, source) for t, file in zip(frames, files, strict=True)}
+    return {
+        t: image for t, (_, image) in read_painted_images(path, frame, source, "--image").items()
+    }
 
 
 def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 
 from omni.apps.paint.surface_warp import SurfaceWarp
-from omni.apps.shared.inpainting.spatial import spread
+from omni.apps.shared.regions import spread
 from omni.geometry.coords import length, pixel_centers, remap_image
 
 __all__ = ["MIN_BLUR_PX", "blur_paint"]

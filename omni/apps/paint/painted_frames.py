@@ -3,21 +3,20 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import islice
-from pathlib import Path
 from typing import Self
 
 import cv2
 import numpy as np
 
 from omni.apps.paint.difference import extract_edit
+from omni.apps.shared.painted_images import check_image
 from omni.errors import OmniError
 from omni.geometry.queries import check_frames
 from omni.io.images.levels import reduce_to_8bit, white_level
 from omni.io.images.profiles import SRGB, parse_cicp
-from omni.io.images.reading import read_layer, read_profile
-from omni.io.video.source import VideoSource, check_size
+from omni.io.video.source import VideoSource
 
-__all__ = ["PaintLayer", "extract_paint_layers", "read_painted_frame"]
+__all__ = ["PaintLayer", "extract_paint_layers"]
 
 
 @dataclass(frozen=True)
@@ -65,7 +64,7 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
     layers = []
     for t, image in images.items():
         check_frames([t], video.num_frames)
-        _check_image(f"the image for frame {numbers[t]:g}", image, video.size)
+        check_image(f"the image for frame {numbers[t]:g}", image, video.size)
     for t, background in enumerate(islice(video.native_frames(), max(images) + 1)):
         if t in images:
             image = images[t]
@@ -105,40 +104,3 @@ def _extract_tone_mapped_edit(
         (colors / 255).clip(0, 1), parse_cicp(video.tone_map.primaries, video.tone_map.transfer)
     )
     return signal * white_level(background.dtype), alpha
-
-
-def _check_image(name: str, image: np.ndarray, size: tuple[int, int]) -> None:
-    """Raise `OmniError` unless an image is RGB or RGBA of `size` (H, W), with a supported dtype."""
-    if image.shape[2:] not in ((3,), (4,)):
-        raise OmniError(f"{name} must have shape (H, W, 3) or (H, W, 4), not {image.shape}")
-    check_size(name, image.shape[:2], size)
-    if image.dtype.kind != "f" and image.dtype not in (np.uint8, np.uint16):
-        raise OmniError(f"{name} is {image.dtype}: use uint8, uint16 or float32")
-
-
-def read_painted_frame(path: Path, source: VideoSource) -> np.ndarray:
-    """Read a paint layer or an edited frame, ready for `VideoSource.to_native`.
-
-    An image without color metadata is assumed to be in the video's color space already.
-
-    Returns:
-        (H, W, 3) RGB, or (H, W, 4) with straight alpha; uint8, uint16 or float32.
-
-    Raises:
-        OmniError: The file cannot be decoded.
-    """
-    image = read_layer(path)
-    profile = read_profile(path)
-    if profile is None:
-        return image
-    same_type = image.dtype == next(source.native_frames()).dtype
-    is_linear = source.levels is not None and source.levels.linear
-    if same_type and (is_linear or image.dtype == np.float32):
-        return image  # compositors keep the plate's working space, whatever the header says
-    target = SRGB  # also for linear video, since `to_native` decodes sRGB
-    if not is_linear and (info := source.media.info):
-        target = parse_cicp(info.properties.primaries, info.properties.transfer)
-    elif not is_linear and (first := source.files[0]):
-        target = read_profile(first) or SRGB
-    image[..., :3] = profile.convert(image[..., :3], target)
-    return image

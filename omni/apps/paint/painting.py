@@ -3,7 +3,6 @@
 Paint is stored as premultiplied RGBA, warped to each frame, and composited over it.
 """
 
-import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
@@ -17,17 +16,17 @@ from omni.apps.paint.painted_frames import PaintLayer, extract_paint_layers
 from omni.apps.paint.shutter import choose_shutter
 from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
+from omni.apps.shared.camera.motion_models import fit_transform
 from omni.apps.shared.messages import warn_about_frames
 from omni.errors import OmniError
-from omni.geometry.coords import inside, length, locate_pixels, remap_image
+from omni.geometry.coords import inside, length, locate_pixels, remap_image, transform_points
+from omni.geometry.labels import find_bounding_box, resize_nearest
 from omni.io.images.levels import saturate_cast
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.threads import map_in_order
 
 __all__ = ["Painter", "composite_over", "paint_frames"]
-
-log = logging.getLogger(__name__)
 
 ILLUMINATION_SIGMAS_PER_HEIGHT = 24
 """Frame height divided by the Gaussian sigma with which illumination is estimated."""
@@ -144,22 +143,42 @@ class Painter:
             return warped if layer else composite_over(warped, frame), doubtful_fraction
 
         problem = "optical flow moves the parts of the paint that the field explains badly"
-        warn_about_frames(problem, video, self.find_flow_frames())
+        warn_about_frames(problem, video.timeline, self.find_flow_frames())
         return self._report_doubt(map_in_order(render_frame, enumerate(video.native_frames())))
 
     def _report_doubt(self, results: Iterable[tuple[np.ndarray, float]]) -> Iterator[np.ndarray]:
         """Pass on all frames, then warn of those with a large fraction of doubtful paint."""
-        doubtful = []
+        doubtful = {}
         for t, (image, fraction) in enumerate(results):
             if fraction > REPORTED_DOUBT_FRACTION:
-                doubtful.append(t)
+                doubtful[t] = fraction
             yield image
-        if doubtful:
-            log.warning(
-                "the surface under the paint is tracked unreliably, so the paint may slide or "
-                "distort; paint one of these frames too, or pin a track there: %s",
-                self._run.video.timeline.format_frames(doubtful),
-            )
+        problem = (
+            "the surface under the paint is tracked unreliably, so the paint may slide or distort, "
+            "unless you paint another frame or pin a track"
+        )
+        warn_about_frames(problem, self._store.timeline, doubtful)
+
+    def find_corner_pins(self) -> Iterator[tuple[np.ndarray, np.ndarray, np.ndarray]]:
+        """Yield the box of each patch of rigid paint and its motion, for `write_corner_pins`."""
+        store = self._store
+        region = store.region
+        pins = self._run.control_points()
+        for surface in chain.from_iterable(self._surfaces.values()):
+            own = region.paste(resize_nearest(surface.mask, region.extent)) > 0
+            rows, columns = find_bounding_box(own & (self._layers[surface.frame].layer[..., 3] > 0))
+            x, y = (columns.start, columns.stop), (rows.start, rows.stop)
+            corners = np.array([(x[0], y[1]), (x[1], y[1]), (x[1], y[0]), (x[0], y[0])], float)
+            frames = np.flatnonzero(store.shots == store.shots[surface.frame])
+            nodes = surface.nodes[surface.active]
+            ones = np.ones(len(nodes))
+            moved = []
+            for t in frames.tolist():
+                xy, _ = pins.correct(surface.frame, t, nodes, surface.xy[t][surface.active])
+                start, end = region.to_original(nodes), region.to_original(xy)
+                plane = fit_transform(start, end, ones, ones, "perspective", np.eye(3))
+                moved.append(transform_points(plane, corners))
+            yield corners, np.stack(moved, 1), frames
 
     def find_flow_frames(self) -> dict[int, float]:
         """Return the fraction of the visible paint that falls back to flow, by frame index.
@@ -238,7 +257,7 @@ class Painter:
         for warp in warps:
             layer = remap_image(key.layer, warp.xy) * warp.coverage[..., None]
             if keep_light:
-                layer[..., :3] *= _estimate_gain(warp, key.plate, background)[..., None]
+                layer[..., :3] *= _measure_illumination(warp, key.plate, background)[..., None]
             area += float(layer[..., 3].sum())
             doubtful_area += float(layer[warp.doubt > MAX_DOUBT, 3].sum())
             layer, covered, box = blur_paint(layer, warp, self._shutter, size)
@@ -249,7 +268,9 @@ class Painter:
         return _Warped(total, coverage, area, doubtful_area)
 
 
-def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray) -> np.ndarray:
+def _measure_illumination(
+    warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray
+) -> np.ndarray:
     """Return the brightness of a frame relative to the painted frame `plate`, in the warp's box."""
     sigma = len(background) / ILLUMINATION_SIGMAS_PER_HEIGHT
 

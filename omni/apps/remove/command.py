@@ -34,6 +34,7 @@ def inpaint(
     mask_mode: MaskModeOptions,
     holes: bool = False,
     plate: int | None = None,
+    clean_plate: Path | None = None,
     encoding: EncodingOptions,
     video: MovedVideo = None,
     device: Device = None,
@@ -54,6 +55,8 @@ def inpaint(
         holes: Add an alpha channel that is 0 where no frame shows the background.
         plate: Write only the frame with this number, as a still image (a clean plate). -o must then
             name one image file, such as plate.png or plate.exr.
+        clean_plate: A frame in which you have painted the object out, or a folder of such images,
+            each with its frame number in its name. Their paint is carried through the shot.
 
     Returns:
         The fraction of masked pixels that no frame reveals. Their texture is synthesized.
@@ -74,7 +77,7 @@ def inpaint(
 
     static_mask = mask_mode.is_static()
     outline.check()
-    protect_inputs(out, run, masks, video)
+    protect_inputs(out, run, masks, clean_plate, video)
     check_output_format(out, holes, plate is not None, encoding.codec, encoding.crf)
     folder, source = locate_run(run, video)
     indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
@@ -84,10 +87,13 @@ def inpaint(
     with loading_libraries():
         from omni.apps.remove.feathering import feather_fills
         from omni.apps.remove.loose_parts import add_loose_parts
+        from omni.apps.remove.plates import read_plates
         from omni.apps.shared.inpainting.removal import Removal
         from omni.apps.shared.masks.annotations import select_objects
         from omni.apps.shared.masks.outline import grow_masks
         from omni.apps.shared.masks.shadows import label_shadows
+
+    plates = None if clean_plate is None else read_plates(clean_plate, source)
 
     @cache
     def plan_output() -> EditOutput:
@@ -99,16 +105,16 @@ def inpaint(
     opened, labels, others = select_objects(
         run, folder, source, masks, objects, label, static_mask, device, on_validated=plan_output
     )
-    if masks is None and not static_mask:  # a mask from a file is taken as it is
-        labels = add_loose_parts(opened.store, opened.scene.flow_graph, labels)
     object_masks = label_shadows(opened, labels) if with_shadow else labels
+    if masks is None and not static_mask:  # a mask from a file is taken as it is
+        object_masks = add_loose_parts(opened.store, opened.scene.flow_graph, object_masks)
     if plate is None and len(object_masks) < len(source):
         num_unmasked = len(source) - len(object_masks)
         log.warning(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
     grown = grow_masks(object_masks, outline.grow)
-    removal = Removal(opened, grow_masks(grown, outline.feather), others)
+    removal = Removal(opened, grow_masks(grown, outline.feather), others, plates)
     results = removal.render(indices)
     if outline.feather:
         results = feather_fills(results, source, indices, grown, outline.feather)

@@ -3,26 +3,27 @@
 A loose part is not what other frames show in its place. Unlike a hand that holds the object, it
 has the object's colors, ends near the mask, and touches no other known object.
 
-Shapes: h x w processing pixels. The size of an object is the square root of its area.
+Shapes: h x w cells of the processed region. The size of an object is the square root of its area.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 
-import cv2
 import numpy as np
 
 from omni.apps.shared.inpainting.hidden_outline import drop_slivers
 from omni.apps.shared.inpainting.known_objects import find_other_objects
-from omni.apps.shared.inpainting.transients import View, find_transients, list_neighbors, make_view
-from omni.apps.shared.regions import measure_distance
+from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
+from omni.apps.shared.views.transients import find_transients
+from omni.apps.shared.views.view import Window
 from omni.correspondences import FlowGraph
-from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import (
     PackedLabels,
     dilate,
     find_bounding_box,
-    label_components,
     resize_nearest,
 )
 from omni.runtime.threads import map_in_order
@@ -41,105 +42,94 @@ class _Rules:
     Attributes:
         view_gaps: Frame offsets of the frames to compare with, in both directions.
         reach: Distance from an object within which a loose part must end, in object sizes.
-        margin_px: Width of the gaps within a part, and of its faint edge, at a 256 px short side.
-        parallax_px: Misalignment per frame that the comparison tolerates, at a 256 px short side.
-        num_points: Approximate number of points around an object by which other frames are aligned.
-        min_points: Number of those that must have reliable flow.
+        margin_cells: Width of the gaps within a part, and of its faint edge.
+        drift_cells: Misalignment per frame that the comparison tolerates.
         min_color_fraction: Fraction of an object's pixels that a bin needs to be one of its colors.
-        min_own_fraction: Fraction of a part that must have colors of the object.
+        min_color_odds: Factor by which a color that tells the object is rarer elsewhere.
+        max_piece_fraction: Largest area of a piece that such colors tell, relative to the object.
     """
 
     view_gaps: tuple[int, ...] = (2, 4, 7, 11, 17, 27)
     reach: float = 0.5
-    margin_px: int = 2
-    parallax_px: float = 0.1
-    num_points: int = 400
-    min_points: int = 12
+    margin_cells: int = 2
+    drift_cells: float = 0.1
     min_color_fraction: float = 1e-4
-    min_own_fraction: float = 0.5
+    min_color_odds: float = 5.0
+    max_piece_fraction: float = 0.1
 
 
 def add_loose_parts(
     store: Store, flow_graph: FlowGraph, masks: Mapping[int, np.ndarray]
 ) -> PackedLabels:
     """Return (H, W) masks by frame index together with their loose parts, which get label 1."""
+    empty = np.zeros(store.size, np.uint8)
     small = PackedLabels(
-        (t, resize_nearest(store.region.crop(mask), store.size)) for t, mask in masks.items()
+        (t, resize_nearest(store.region.crop(masks[t]), store.size) if t in masks else empty)
+        for t in range(len(store.shots))
     )
-    finder = _PartFinder(store, flow_graph, small, _Rules())
+    footage = Footage(store.frames, small.__getitem__, store.shots)
+    finder = _PartFinder(Aligner(FlowTracks(footage, flow_graph)), _Rules())
 
     def complete(t: int) -> tuple[int, np.ndarray]:
         others = (find_other_objects(store, t, masks[t]) > 0) & (small[t] == 0)
-        parts = finder.find(t, drop_slivers(others))
+        parts = finder.find(t, drop_slivers(footage.to_cells(others) > 0.5))
+        parts = Window(footage, t).to_pixels(parts)
         return t, np.maximum(masks[t], store.labels_to_video_size(parts.view(np.uint8)))
 
     return PackedLabels(map_in_order(complete, masks))
 
 
 class _PartFinder:
-    """Finds the loose parts of the objects that have masks (h, w) by frame index."""
+    """Finds the loose parts of the objects that are masked in an aligner's 8-bit footage."""
 
-    def __init__(
-        self, store: Store, flow_graph: FlowGraph, masks: Mapping[int, np.ndarray], rules: _Rules
-    ):
-        self._store = store
+    def __init__(self, aligner: Aligner, rules: _Rules):
+        self._aligner = aligner
+        self._footage = footage = aligner.footage
         self._rules = rules
-        self._flow_graph = flow_graph
-        self._masks = masks
-        self._scale = tolerance_scale(store.size)
-        counts = np.zeros((256 // COLOR_STEP_GRAY_LEVELS) ** 3)
-        for t, mask in masks.items():
-            colors = store.frames[t][~dilate(mask == 0, self._scale)]
-            counts += np.bincount(_find_bins(colors), minlength=len(counts))
-        self._is_own_color = counts > rules.min_color_fraction * counts.sum()
+        own, other = np.zeros((2, (256 // COLOR_STEP_GRAY_LEVELS) ** 3))
+        for t in range(len(footage.shots)):
+            bins = _find_bins(footage.frames[t])
+            own += np.bincount(
+                bins[~dilate(footage.masks(t) == 0, footage.cell_px)], minlength=len(own)
+            )
+            other += np.bincount(bins[footage.masks(t) == 0], minlength=len(own))
+        self._is_own_color = own > rules.min_color_fraction * own.sum()
+        self._is_rare = own * other.sum() > rules.min_color_odds * other * own.sum()
 
     def find(self, t: int, others: np.ndarray) -> np.ndarray:
         """Mark the loose parts (h, w) of a frame, given the mask of the objects that stay."""
         rules = self._rules
+        footage = self._footage
         found = np.zeros_like(others)
-        if not (mask := self._masks[t] > 0).any():
+        if not (mask := footage.to_cells(footage.masks(t) > 0) > 0.5).any():
             return found
-        margin = rules.margin_px * self._scale
+        margin = rules.margin_cells
         reach = rules.reach * np.sqrt(mask.sum()) + margin
         box = find_bounding_box(mask, round(2 * reach))
-        image = np.ascontiguousarray(self._store.frames[t][box])
+        window = Window(footage, t, box)
         distance = measure_distance(mask[box], exact=False)
-        views = self._align_views(t, box, (distance > 2 * margin) & ~others[box])
-        transients = find_transients(image, views)
+        views = self._aligner.by_depth(window, footage.list_neighbors(t, rules.view_gaps))
+        transients, _ = find_transients(window, views, rules.drift_cells)
         # The object's soft edge would join all parts.
         transients = (transients | others[box]) & (distance > margin / 2)
-        count, parts = label_components(dilate(transients, margin / 2))
-
-        def count_pixels(selected: np.ndarray) -> np.ndarray:
-            return np.bincount(parts[transients & selected], minlength=count)
-
-        is_loose = count_pixels(distance <= 2 * margin) > 0
-        is_loose &= count_pixels((distance > reach) | others[box]) == 0
-        own = count_pixels(self._is_own_color[_find_bins(image)])
-        is_loose &= own >= rules.min_own_fraction * count_pixels(transients)
-        found[box] = dilate(is_loose[parts], margin / 2)
+        bins = _find_bins(window.colors.astype(np.uint8))
+        is_own = self._is_own_color[bins]
+        is_foreign = (distance > reach) | others[box]
+        parts = dilate(transients, margin / 2)
+        loose = keep_connected(parts, transients & (distance <= 2 * margin))
+        loose &= ~keep_connected(parts, transients & is_foreign)
+        loose &= keep_connected(parts, dilate(transients & is_own, margin / 2), min_fraction=0.5)
+        # A post in front joins a paw to the scene, or parts it from the body, but its color tells.
+        rare = transients & is_own & self._is_rare[bins]
+        parts = dilate(rare, margin)
+        is_large = keep_connected(parts, rare, min_area=rules.max_piece_fraction * mask.sum())
+        loose |= (
+            keep_connected(parts, rare, min_area=2)
+            & ~is_large
+            & ~keep_connected(parts, rare & is_foreign)
+        )
+        found[box] = ~dilate(~dilate(loose | mask[box], margin), margin) & dilate(loose, margin)
         return found
-
-    def _align_views(self, t: int, box: tuple[slice, slice], free: np.ndarray) -> Iterator[View]:
-        """Yield other frames, aligned with a box of frame `t` by the flow of its `free` pixels."""
-        rules = self._rules
-        store = self._store
-        pixels = np.ascontiguousarray(pixel_centers(store.size)[box])
-        points = pixels[free][:: 1 + free.sum() // rules.num_points]
-        for s in list_neighbors(t, rules.view_gaps, store.shots):
-            if s not in self._masks or len(points) < rules.min_points:
-                continue
-            end, confidence = self._flow_graph.compose(t, s, points)
-            if (reliable := confidence > 0.5).sum() < rules.min_points:
-                continue
-            plane, _ = cv2.findHomography(
-                points[reliable], end[reliable], cv2.RANSAC, 1.5 * self._scale, maxIters=200
-            )
-            if plane is not None:
-                xy = cv2.perspectiveTransform(pixels, plane)
-                masked = dilate(self._masks[s] > 0, rules.margin_px * self._scale).view(np.uint8)
-                view = make_view(store.frames[s], xy, rules.parallax_px * abs(s - t))
-                yield view._replace(valid=view.valid & (remap_image(masked, xy) == 0))
 
 
 def _find_bins(colors: np.ndarray) -> np.ndarray:

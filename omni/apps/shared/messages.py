@@ -8,9 +8,12 @@ from typing import TYPE_CHECKING
 from omni.command import print_result
 
 if TYPE_CHECKING:
-    from omni.io.video.source import VideoSource
+    from omni.geometry.timeline import Timeline
 
 __all__ = ["format_percent", "print_unseen", "warn_about_frames"]
+
+MAX_NAMED_FRAMES = 3
+"""Number of frames that a warning names."""
 
 log = logging.getLogger(__name__)
 
@@ -32,12 +35,18 @@ def print_unseen(out: Path, fraction: float) -> None:
     )
 
 
-def warn_about_frames(problem: str, video: VideoSource, fractions: Mapping[int, float]) -> None:
-    """Warn of the frames that have a problem, if any, given the affected fraction by index."""
-    if not fractions:
-        return
-    worst = max(fractions, key=fractions.__getitem__)
-    format_frames = video.timeline.format_frames
-    where = f"worst in frame {format_frames([worst])}: " if len(fractions) > 1 else ""
-    frames = f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"
-    log.warning("%s; check these frames: %s", problem, frames)
+def warn_about_frames(problem: str, timeline: Timeline, fractions: Mapping[int, float]) -> None:
+    """Warn of a problem, if any frame has it, given the affected fraction by frame index.
+
+    The worst frames are named, but not their neighbors, which would show the same.
+    """
+    worst: list[int] = []
+    for t in sorted(fractions, key=fractions.__getitem__, reverse=True):
+        if all(abs(t - s) > len(fractions) // (2 * MAX_NAMED_FRAMES) for s in worst):
+            worst.append(t)
+    if worst:
+        named = (
+            f"{timeline.numbers[t]:.0f} ({fractions[t]:.0%})" for t in worst[:MAX_NAMED_FRAMES]
+        )
+        which = "this frame" if len(fractions) == 1 else f"the worst of {len(fractions)} frames"
+        log.warning("%s; check %s: %s", problem, which, ", ".join(named))

@@ -31,7 +31,7 @@ from omni.io.video.source import VideoSource
 from omni.io.video.writing import VideoWriter, holds_rate
 from omni.runtime.files import make_folder
 
-__all__ = ["EditOutput", "check_output_format"]
+__all__ = ["EditOutput", "check_output_format", "holds_alpha"]
 
 _ALPHA_SUFFIXES = (".png", ".exr", ".tif", ".tiff", ".tga", ".webp", ".dpx")
 """Image formats that can hold an alpha channel."""
@@ -96,6 +96,15 @@ def check_output_format(
         raise OmniError(f"--codec and --crf apply only to video files: omit them for {path}")
 
 
+def holds_alpha(path: Path, codec: str | None, crf: int | None) -> bool:
+    """Test whether a valid output can store transparency with these options."""
+    try:
+        check_output_format(path, True, codec=codec, crf=crf)
+    except OmniError:
+        return False
+    return True
+
+
 class EditOutput:
     """The destination of edited frames. Create it before the edit, so that errors come early.
 
@@ -109,6 +118,7 @@ class EditOutput:
             `edited`: (H, W, 3), aligned with the source, whose alpha is restored.
             `holes`: the same, with a fourth channel that is 0 where the output is transparent.
             `warped`: (H, W, 3), or (H, W, 4) with the warped alpha if the source has alpha.
+            `framed`: like `warped`, but always with alpha.
             `layer`: (H, W, 4) float32, premultiplied by an alpha in [0, 1].
             `matted`: (H, W, 4) float32, colors from `to_output_colors` and straight alpha. It
             accompanies another output, so it repeats neither the audio nor the warning.
@@ -116,6 +126,7 @@ class EditOutput:
         crf: Constant rate factor of `h264`, `hevc` and `vp9`; 0 is lossless.
         adds_color: Whether the edit adds color, so that a grayscale source cannot stay grayscale.
         still: Index of the only frame, which is written to the image `path` under that very name.
+        size: (H, W) of warped frames, if it differs from that of the source.
 
     Raises:
         OmniError: The format or options are invalid, or the encoder rejects the frame size.
@@ -125,13 +136,14 @@ class EditOutput:
         self,
         path: Path,
         source: VideoSource,
-        content: Literal["edited", "holes", "warped", "layer", "matted"] = "edited",
+        content: Literal["edited", "holes", "warped", "framed", "layer", "matted"] = "edited",
         codec: str | None = None,
         crf: int | None = None,
         adds_color: bool = False,
         still: int | None = None,
+        size: tuple[int, int] | None = None,
     ) -> None:
-        needs_alpha = content in ("holes", "layer", "matted")
+        needs_alpha = content in ("holes", "framed", "layer", "matted")
         suffix = path.suffix.lower()
         check_output_format(path, needs_alpha, still is not None, codec, crf)
         if still is not None:
@@ -147,6 +159,12 @@ class EditOutput:
         is_same_format = first is not None and first.suffix.lower() == suffix
         self._premultiply = suffix == ".exr" or (is_same_format and self._premultiplied)
         self._stream = _describe_source(source, self._dtype)
+        if size is not None:
+            display = source.media.info.display if source.media.info else DisplayTransform()
+            height, width = size[::-1] if display.transposed else size
+            self._stream = replace(
+                self._stream, size=(height, 2 * round(width / display.aspect / 2))
+            )
         pixels = replace(self._stream.pixels, alpha=needs_alpha or source.has_alpha)
         if pixels.layout == "gray" and (adds_color or pixels.alpha):
             pixels = replace(pixels, layout="rgb")

@@ -5,10 +5,21 @@ import numpy as np
 
 from omni.geometry.labels import label_components
 
-__all__ = ["DETAIL_SIDE_PX", "extend_values", "keep_connected", "list_labels", "measure_distance"]
+__all__ = [
+    "DETAIL_SIDE_PX",
+    "extend_values",
+    "find_center",
+    "keep_connected",
+    "list_labels",
+    "measure_distance",
+    "spread",
+]
 
 DETAIL_SIDE_PX = 480
 """Side of the frames for which the lengths of soft edges and thin parts are given."""
+
+COARSE_WEIGHT = 0.05
+"""Weight of each pyramid level of `spread` relative to the next finer one."""
 
 
 def list_labels(labels: np.ndarray) -> list[int]:
@@ -31,6 +42,34 @@ def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
     from scipy.ndimage import distance_transform_edt  # commands check their inputs without SciPy
 
     return values[*distance_transform_edt(~known, return_distances=False, return_indices=True)]
+
+
+def spread(values: np.ndarray, weight: np.ndarray, smoothing: int = 0) -> np.ndarray:
+    """Average weighted values with a heavy-tailed kernel, which also fills the gaps between them.
+
+    Args:
+        values: (H, W) or (H, W, C) float32 values.
+        weight: (H, W) nonnegative weights. If all are zero, so is the result.
+        smoothing: Number of the finest pyramid levels to leave out.
+    """
+    weight = weight.astype(np.float32)
+    levels = [cv2.merge([*(channel * weight for channel in cv2.split(values)), weight])]
+    while max(levels[-1].shape[:2]) > 3:
+        levels.append(cv2.pyrDown(levels[-1]))
+    total = levels.pop()
+    for index, level in reversed(list(enumerate(levels))):
+        total = cv2.pyrUp(total, dstsize=level.shape[1::-1])
+        if index >= smoothing:
+            total = cv2.scaleAdd(total, COARSE_WEIGHT, level)
+    *sums, norm = cv2.split(total)
+    norm = norm + 1e-30
+    return cv2.merge([channel / norm for channel in sums])
+
+
+def find_center(mask: np.ndarray) -> np.ndarray:
+    """Return the centroid (x, y) of an (H, W) bool mask, or NaN if it is empty."""
+    moments = cv2.moments(mask.view(np.uint8))
+    return np.array([moments["m10"], moments["m01"]]) / (moments["m00"] or np.nan) + 0.5
 
 
 def keep_connected(

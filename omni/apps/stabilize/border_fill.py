@@ -3,26 +3,27 @@
 Each pixel comes from the frame nearest in time that shows its background. In a pan, the border is
 thus made of strips of consecutive frames, which hardly differ in parallax, light or vignetting, and
 it keeps its content from one output frame to the next (Peleg and Herman, Panoramic Mosaics by
-Manifold Projection, 1997).
+Manifold Projection, 1997). Something that stays in its place in all frames, such as a slow car, is
+taken whole from one of them instead.
 
-Shapes: H x W pixels, M square tiles of P pixels each.
+Shapes: H x W pixels of the output, M square tiles of P pixels each.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
+from heapq import merge
 
 import cv2
 import numpy as np
 
-from omni.apps.shared.camera.alignment import Alignment
-from omni.apps.shared.inpainting.exposure import estimate_gain
 from omni.apps.shared.inpainting.spatial import inpaint_spatial
-from omni.apps.shared.regions import measure_distance
-from omni.apps.stabilize.parallax import Parallax
+from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Images
+from omni.apps.shared.views.view import View, Window
 from omni.apps.stabilize.transforms import Transforms, sample_image
-from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
-from omni.geometry.labels import dilate_square, erode_square
+from omni.geometry.coords import inside, pixel_centers, remap_image
+from omni.geometry.labels import dilate_square, erode_square, label_components
 from omni.io.images.levels import saturate_cast
 from omni.runtime.threads import locked_cache
 
@@ -49,8 +50,17 @@ MAX_INPAINTED_FRACTION = 0.04
 CONTINUED_FRACTION = 0.01
 """Distance up to which a moving object is continued beyond its frame, per short side."""
 
-NUM_EXPOSURE_SAMPLES = 1500
-"""Approximate number of pixels by which the exposure of two frames is compared."""
+MIN_STRUCTURE_FRACTION = 0.02
+"""Half the width from which an area that is never revealed is a structure, per short side."""
+
+STRUCTURE_STRIDE = 4
+"""Spacing of the frames from which such a structure may be taken."""
+
+MIN_LINGERING_FRAMES = 8
+"""Number of sources in which an area must be hidden for what hides it to stay."""
+
+MIN_HIDDEN_FRACTION = 0.4
+"""Or else, the fraction of its place that none reveals. What only passes would be shown twice."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +70,7 @@ class StabilizedFrame:
     Attributes:
         image: (H, W, C) colors in the dtype of the video.
         copied: Mask of the pixels that come from other frames.
-        guessed: Mask of the pixels that are continued from their surroundings.
+        guessed: Mask of the pixels whose background no frame shows.
         unfilled: Mask of the pixels that remain black.
     """
 
@@ -76,164 +86,188 @@ class BorderFiller:
     Args:
         frames: T source frames (H, W, C).
         transforms: Stabilizing transforms.
-        camera: Alignment of the background. If None, the borders stay black.
-        background: Returns the (H, W) bool mask of a frame's static pixels. Defaults to all pixels.
-        parallax: Deviation of the background from `camera`. Defaults to none.
+        aligner: Views of the frames, with moving objects masked. If None, borders stay black.
     """
 
-    def __init__(
-        self,
-        frames: Sequence[np.ndarray] | np.ndarray,
-        transforms: Transforms,
-        camera: Alignment | None = None,
-        background: Callable[[int], np.ndarray] | None = None,
-        parallax: Parallax | None = None,
-    ):
+    def __init__(self, frames: Images, transforms: Transforms, aligner: Aligner | None = None):
         self._frames = frames
         self._transforms = transforms
-        self._camera = camera
-        self._background = background
-        self._parallax = parallax
-        self._size = frames[0].shape[:2]
-        self._cell_px = round(tolerance_scale(self._size))
+        self._aligner = aligner
+        self._side = min(frames[0].shape[:2])
         self._get_clearance = locked_cache(self._measure_clearance, CACHED_SOURCES)
-        self._get_gain = lru_cache(4 * CACHED_SOURCES)(self._compare_exposure)
 
     def render(self, t: int) -> StabilizedFrame:
         """Render the frame with index `t`."""
         frame = self._frames[t]
-        source_xy = self._transforms.compute_source_xy(t, self._size).astype(np.float32)
-        facing = _find_facing(
-            np.linalg.inv(self._transforms.views[t] @ self._transforms.matrices[t]),
-            pixel_centers(self._size),
-        )
+        source_xy = self._transforms.compute_source_xy(t, frame.shape[:2]).astype(np.float32)
+        size = source_xy.shape[:2]
+        inverse = np.linalg.inv(self._transforms.views[t] @ self._transforms.matrices[t])
+        facing = _find_facing(inverse, pixel_centers(size))
         image = sample_image(frame, source_xy)
-        own = inside(source_xy, self._size) & facing
-        copied, guessed = np.zeros((2, *self._size), bool)
-        if self._camera is not None and not own.all():
-            fill, copied, covered = self._copy_background(t, source_xy, facing, ~own)
-            cv2.copyTo(fill, copied.view(np.uint8), image)
-            radius = round(MAX_INPAINTED_FRACTION * min(self._size))
-            covered = erode_square(dilate_square(covered | own, radius), radius)
-            guessed = covered & ~own & ~copied
-            if guessed.any():
-                moving = own & (self._sample_clearance(t, source_xy) == 0)
-                image = self._guess(image, guessed, ~covered, moving)
+        own = inside(source_xy, frame.shape[:2]) & facing
+        copied, guessed = np.zeros((2, *size), bool)
+        if self._aligner is not None and not own.all():
+            border = _Border(self._aligner, t, source_xy, facing, self._get_clearance)
+            copied, covered = border.copy_background(self._list_sources(t), image, ~own)
+            frozen = border.copy_structures(image, covered * ~copied, ~own)
+            copied &= ~frozen
+            radius = round(MAX_INPAINTED_FRACTION * self._side)
+            covered = erode_square(dilate_square((covered > 0) | own, radius), radius)
+            guessed = (covered & ~own & ~copied) | frozen
+            if (missing := guessed & ~frozen).any():
+                moving = own & (border.sample_clearance(t, source_xy) == 0)
+                image = self._guess(image, missing, ~covered, moving)
         unfilled = ~(own | copied | guessed)
         image[unfilled] = 0
         return StabilizedFrame(saturate_cast(image, frame.dtype), copied, guessed, unfilled)
-
-    def _copy_background(
-        self, t: int, source_xy: np.ndarray, facing: np.ndarray, missing: np.ndarray
-    ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Composite the sources of frame `t` from the nearest to the farthest.
-
-        Args:
-            t: Index of the frame.
-            source_xy: (H, W, 2) positions of the output's pixels in it.
-            facing: (H, W) mask of the positions that are in front of its camera.
-            missing: (H, W) mask of the pixels to fill.
-
-        Returns:
-            The float32 colors, the mask of the missing pixels that have one, and the mask of those
-            that are inside any source, even if only behind a moving object.
-        """
-        tiles = _Tiles(self._size, TILE_CELLS * self._cell_px)
-        positions = tiles.split(source_xy)
-        facing = tiles.split(facing)
-        is_missing = tiles.split(missing)
-        transmittance = is_missing.astype(np.float32)
-        total = np.zeros_like(transmittance)
-        colors = np.zeros((*total.shape, self._frames[t].shape[2]), np.float32)
-        covered = np.zeros_like(is_missing)
-        unfinished = transmittance.max(1) > OPAQUE_TRANSMITTANCE
-        corners = positions[:, tiles.corners]
-        height, width = self._size
-        for s, gain, outline in self._list_sources(t, corners):
-            overlaps = (outline.max(1) >= 0).all(1) & (outline.min(1) <= (width, height)).all(1)
-            rows = np.flatnonzero(unfinished & overlaps)
-            if not len(rows):
-                continue
-            matrix = self._map_frames(t, s)
-            shift = outline[rows] - cv2.perspectiveTransform(corners[rows], matrix)
-            xy = cv2.perspectiveTransform(positions[rows], matrix) + tiles.bilinear @ shift
-            x, y = cv2.split(xy)
-            margin = np.minimum(np.minimum(x, width - x), np.minimum(y, height - y))
-            seen = (margin >= 0) & (_find_facing(matrix, positions[rows]) == facing[rows])
-            covered[rows] |= seen & is_missing[rows]
-            distance = np.minimum(margin + 0.5, self._sample_clearance(s, xy))
-            opacity = np.minimum(distance / (FEATHER_FRACTION * min(self._size)), 1) ** 2
-            weight = np.where(seen, transmittance[rows] * opacity, 0)
-            sampled = sample_image(self._frames[s], xy)
-            colors[rows] += np.nan_to_num(sampled, False, 0, 0, 0) * gain * weight[..., None]
-            total[rows] += weight
-            transmittance[rows] -= weight
-            unfinished[rows] = transmittance[rows].max(1) > OPAQUE_TRANSMITTANCE
-            if not unfinished.any():
-                break
-        colors /= np.maximum(total, 1e-12)[..., None]
-        return tiles.join(colors), tiles.join(total > 0), tiles.join(covered)
 
     def _guess(
         self, image: np.ndarray, missing: np.ndarray, black: np.ndarray, moving: np.ndarray
     ) -> np.ndarray:
         """Inpaint pixels (H, W) from the background, or from a `moving` object beside them."""
-        beside = missing & dilate_square(moving, round(CONTINUED_FRACTION * min(self._size)))
+        beside = missing & dilate_square(moving, round(CONTINUED_FRACTION * self._side))
         if (rest := missing & ~beside).any():
             image = inpaint_spatial(image, rest, black | moving | beside)
         return inpaint_spatial(image, beside, black) if beside.any() else image
 
-    def _list_sources(self, t: int, xy: np.ndarray) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
-        """Yield the sources of a frame, nearest first, with their gain (C,) and its `xy` in them.
-
-        Both are passed on between successive sources, because those overlap and must join.
-        """
-        assert self._camera is not None
-        shot = np.flatnonzero(self._camera.shots == self._camera.shots[t])
-        gaps = np.abs(shot - t)
-        strides = 2 ** np.ceil(np.log2(np.maximum(gaps / DENSE_GAP_FRAMES, 1)))
+    def _list_sources(self, t: int) -> tuple[list[int], list[int]]:
+        """Return the sources before and after a frame, nearest first."""
+        shot = np.flatnonzero(self._transforms.shots == self._transforms.shots[t])
+        strides = 2 ** np.ceil(np.log2(np.maximum(np.abs(shot - t) / DENSE_GAP_FRAMES, 1)))
         chosen = shot % strides == 0
         reference = np.abs(self._transforms.matrices[shot] - np.eye(3)).sum((1, 2)).argmin()
         chosen[[0, reference, -1]] = True
-        latest = dict.fromkeys((False, True), (t, np.ones(1, np.float32), xy))
-        for s in sorted(shot[chosen & (gaps > 0)].tolist(), key=lambda s: abs(s - t)):
-            previous, gain, before = latest[s > t]
-            after = cv2.perspectiveTransform(before, self._map_frames(previous, s))
-            if self._parallax is not None:
-                after += self._parallax.sample(previous, s, before)
-            latest[s > t] = s, gain * self._get_gain(s, previous), after
-            yield latest[s > t]
-
-    def _map_frames(self, source: int, target: int) -> np.ndarray:
-        """Return the homography (3, 3) of the background between two frames."""
-        assert self._camera is not None
-        return np.linalg.solve(self._camera.matrices[target], self._camera.matrices[source])
-
-    def _compare_exposure(self, source: int, target: int) -> np.ndarray:
-        """Return the gain (C,) between two frames.
-
-        All of their overlap is compared. Along a seam alone, vignetting or a misaligned red fence
-        would pass for a change of exposure.
-        """
-        spacing = max(1, round((np.prod(self._size) / NUM_EXPOSURE_SAMPLES) ** 0.5))
-        grid = np.floor(pixel_centers(self._size, spacing)) + np.float32(0.5)
-        xy = cv2.perspectiveTransform(grid, self._map_frames(source, target))
-        overlap = inside(xy, self._size)
-        before = sample_image(self._frames[source], grid)
-        after = sample_image(self._frames[target], xy)
-        return estimate_gain(before[overlap], after[overlap])
-
-    def _sample_clearance(self, t: int, xy: np.ndarray) -> np.ndarray:
-        """Return the distance in pixels from positions (A, B, 2) to what moves in frame `t`."""
-        cells = remap_image(self._get_clearance(t).astype(np.float32), xy / self._cell_px)
-        return self._cell_px * np.maximum(cells - 1, 0)
+        return shot[chosen & (shot < t)][::-1].tolist(), shot[chosen & (shot > t)].tolist()
 
     def _measure_clearance(self, t: int) -> np.ndarray:
         """Return the uint8 distance of each cell of a frame from the nearest that moves."""
-        cell = self._cell_px
-        static = np.ones(self._size, bool) if self._background is None else self._background(t)
-        cells = erode_square(static, cell // 2)[cell // 2 :: cell, cell // 2 :: cell]
-        return measure_distance(~cells, exact=False).clip(max=255).astype(np.uint8)
+        assert self._aligner is not None
+        moving = self._aligner.footage.get_masked(t)
+        return measure_distance(moving, exact=False).clip(max=255).astype(np.uint8)
+
+
+class _Border:
+    """The pixels of one output frame, which are at `source_xy` (H, W, 2) in or around frame `t`.
+
+    Those that are not `facing` (H, W) are behind its camera.
+    """
+
+    def __init__(
+        self,
+        aligner: Aligner,
+        t: int,
+        source_xy: np.ndarray,
+        facing: np.ndarray,
+        get_clearance: Callable[[int], np.ndarray],
+    ):
+        self._aligner = aligner
+        self._footage = footage = aligner.footage
+        self._t = t
+        self._get_clearance = get_clearance
+        self._tiles = _Tiles(facing.shape, TILE_CELLS * footage.cell_px)
+        self._positions = self._tiles.split(source_xy / footage.cell_px)
+        self._facing = self._tiles.split(facing)
+        self._side = min(footage.frames[t].shape[:2])
+        self._feather = FEATHER_FRACTION * self._side
+        self._views: list[View] = []
+
+    def copy_background(
+        self, sides: tuple[list[int], list[int]], image: np.ndarray, missing: np.ndarray
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Composite the sources on both `sides` into the `missing` pixels (H, W) of an image.
+
+        Returns:
+            The mask of the pixels that got a color, and the number of sources that each is inside,
+            even if only behind a moving object.
+        """
+        tiles = self._tiles
+        is_missing = tiles.split(missing)
+        transmittance = is_missing.astype(np.float32)
+        total = np.zeros_like(transmittance)
+        colors = np.zeros((*total.shape, 3), np.float32)
+        covered = np.zeros_like(total)
+        unfinished = transmittance.max(1) > OPAQUE_TRANSMITTANCE
+        window = Window(self._footage, self._t)
+        paths = [self._aligner.by_flow(window, s, self._positions[:, tiles.corners]) for s in sides]
+        for view in merge(*paths, key=lambda view: abs(view.source - self._t)):
+            overlaps = (view.xy.max(1) >= 0) & (view.xy.min(1) <= self._footage.size[::-1])
+            if not len(rows := np.flatnonzero(unfinished & overlaps.all(1))):
+                continue
+            self._views.append(view)
+            xy, margin = self._locate(view, rows)
+            covered[rows] += (margin > 0) & is_missing[rows]
+            distance = np.minimum(margin, self.sample_clearance(view.source, xy))
+            opacity = np.minimum(distance / self._feather, 1) ** 2
+            weight = transmittance[rows] * opacity
+            colors[rows] += self._sample(view, xy) * weight[..., None]
+            total[rows] += weight
+            transmittance[rows] -= weight
+            unfinished[rows] = transmittance[rows].max(1) > OPAQUE_TRANSMITTANCE
+            if not unfinished.any():
+                break
+        copied = tiles.join(total > 0)
+        fill = tiles.join(colors / np.maximum(total, 1e-12)[..., None])
+        cv2.copyTo(fill, copied.view(np.uint8), image)
+        return copied, tiles.join(covered)
+
+    def copy_structures(
+        self, image: np.ndarray, hiding: np.ndarray, border: np.ndarray
+    ) -> np.ndarray:
+        """Copy what stays before wide areas of the `border` (H, W), and return its mask.
+
+        `hiding` (H, W) counts the sources that hide each pixel, unless one of them shows it.
+        """
+        hidden = hiding > 0
+        frozen = np.zeros_like(hidden)
+        radius = round(MIN_STRUCTURE_FRACTION * self._side)
+        count, areas = label_components(keep_connected(hidden, erode_square(hidden, radius)))
+        # Few sources are tried, and always the same, so that the choice lasts from frame to frame.
+        views = [view for view in self._views if view.source % STRUCTURE_STRIDE == 0] or self._views
+        for area in (areas == k for k in range(1, count)):
+            inner = self._tiles.split(area)
+            rows = np.flatnonzero(inner.any(1))
+            shares = np.array(
+                [self._find_cover(view, rows)[2][inner[rows]].mean() for view in views]
+            )
+            view = views[np.argmax(shares >= 0.95 * shares.max())]  # the nearest that has all of it
+            xy, margin, cover = map(
+                self._tiles.join, self._find_cover(view, np.arange(len(view.xy)))
+            )
+            structure = keep_connected(cover, area, min_fraction=MIN_HIDDEN_FRACTION)
+            structure |= area & (hiding[area].mean() >= MIN_LINGERING_FRAMES)
+            distance = measure_distance(structure & ~frozen, exact=False)
+            opacity = (np.minimum(self._feather - distance, margin) / self._feather).clip(0, 1)
+            opacity = np.where(hidden, opacity > 0, opacity) * border
+            image += opacity[..., None] * (self._sample(view, xy) - image)
+            frozen |= opacity > 0.5
+        return frozen
+
+    def _find_cover(self, view: View, rows: np.ndarray) -> tuple[np.ndarray, ...]:
+        """Do `_locate`, and also mark the pixels (M, P) at which the source shows what moves."""
+        xy, margin = self._locate(view, rows)
+        return xy, margin, (self.sample_clearance(view.source, xy) == 0) & (margin > 0)
+
+    def sample_clearance(self, s: int, xy: np.ndarray) -> np.ndarray:
+        """Return the distance in pixels from positions (A, B, 2) to what moves in frame `s`."""
+        cells = remap_image(self._get_clearance(s).astype(np.float32), xy / self._footage.cell_px)
+        return self._footage.cell_px * np.maximum(cells - 1, 0)
+
+    def _locate(self, view: View, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the pixels (M, P, 2) of some tiles in a source, and their margins (M, P)."""
+        matrix = self._aligner.get_plane(self._t, view.source)
+        positions = self._positions[rows]
+        shift = view.xy[rows] - cv2.perspectiveTransform(positions[:, self._tiles.corners], matrix)
+        xy = cv2.perspectiveTransform(positions, matrix) + self._tiles.bilinear @ shift
+        xy *= self._footage.cell_px
+        x, y = cv2.split(xy)
+        height, width, _ = self._footage.frames[view.source].shape
+        margin = np.minimum(np.minimum(x, width - x), np.minimum(y, height - y))
+        seen = (margin >= 0) & (_find_facing(matrix, positions) == self._facing[rows])
+        return xy, np.where(seen, margin + 0.5, 0)
+
+    def _sample(self, view: View, xy: np.ndarray) -> np.ndarray:
+        sampled = sample_image(self._footage.frames[view.source], xy)
+        return np.nan_to_num(sampled, False, 0, 0, 0) * view.gain
 
 
 class _Tiles:

@@ -1,5 +1,6 @@
 """The command `omni stabilize`."""
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -35,6 +36,8 @@ def stabilize(
     model: Literal["translation", "similarity", "affine", "perspective", "warp"] | None = None,
     smooth: Annotated[str, Arg(metavar="DURATION")] = "",
     crop: bool = False,
+    fill: bool = True,
+    expand: bool = False,
     encoding: EncodingOptions,
     video: MovedVideo = None,
     device: Device = None,
@@ -59,9 +62,12 @@ def stabilize(
         smooth: Smooth the camera path instead of locking it. Give the window in frames (24) or
             seconds (1s).
         crop: Zoom in to hide the empty borders instead of filling them from other frames.
+        fill: Fill the borders from other frames. Otherwise, they stay empty: transparent in .png,
+            .exr, .mov and other formats with alpha, and black in the rest.
+        expand: Enlarge the canvas until it holds every frame whole.
 
     Returns:
-        The fraction of output pixels that remain black because no frame covers them.
+        The fraction of output pixels that remain empty because no frame covers them.
 
     Raises:
         OmniError: Options conflict, the masks or frame do not exist, there are too few points, or a
@@ -73,7 +79,7 @@ def stabilize(
     """
     import numpy as np
 
-    from omni.apps.shared.output import EditOutput
+    from omni.apps.shared.output import EditOutput, holds_alpha
     from omni.pipeline import check_inputs, locate_run, protect_inputs
 
     target_queries = queries.select()
@@ -82,6 +88,8 @@ def stabilize(
     protect_inputs(out, run, masks, target_queries, video)
     if masks is not None and target_queries is not None:
         raise OmniError("--masks and --points both select the stabilization target: use only one")
+    if crop:
+        reject_options("--crop leaves no borders", expand=expand)
     is_table = out.suffix.lower() in TRANSFORM_SUFFIXES
     _check_output(out, is_table, model, encoding)
     check_inputs(run, objects=objects, device=device, masks=masks, queries=target_queries)
@@ -92,7 +100,11 @@ def stabilize(
 
     folder, source = locate_run(run, video)
     reference_index = None if frame is None else source.timeline.index(frame)
-    output = None if is_table else EditOutput(out, source, "warped", encoding.codec, encoding.crf)
+    transparent = not (fill or crop or is_table) and holds_alpha(out, encoding.codec, encoding.crf)
+    plan_output = partial(
+        EditOutput, out, source, "framed" if transparent else "warped", encoding.codec, encoding.crf
+    )
+    output = None if is_table or expand else plan_output()
     window = task.parse_window(smooth, source.timeline)
     label_maps = select_target(run, folder, source, masks, objects, label, device)
 
@@ -118,15 +130,22 @@ def stabilize(
         transforms = transforms.smooth(
             window, source.size, times=times if np.isfinite(times).all() else None
         )
+    notes = []
     if crop:
-        transforms = transforms.crop(source.size)
+        whole, transforms = transforms, transforms.crop(source.size)
+        notes.append(task.describe_zoom(whole, transforms))
+    if expand:
+        transforms = transforms.expand(source.size)
+        notes.append("the canvas has {1} x {0} pixels".format(*transforms.canvas or source.size))
 
-    if output is None:
+    shares = task.BorderShares()
+    if is_table:
         task.write_transforms(out, transforms, source)
-        shares = task.BorderShares()
     else:
-        shares = task.write_frames(output, prepared_run, transforms, fill=not crop)
-    print_result(f"{out}: {shares.describe()}" if any(shares) else out)
+        output = output or plan_output(size=transforms.canvas)
+        shares = task.write_frames(output, prepared_run, transforms, fill and not crop, transparent)
+    notes += [shares.describe()] * any(shares)
+    print_result(f"{out}: {'; '.join(notes)}" if notes else out)
     return shares.unfilled
 
 

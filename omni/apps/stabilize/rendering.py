@@ -2,15 +2,16 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from functools import partial
 
 import numpy as np
 
 from omni.apps.shared.camera.shots import estimate_alignment
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.stabilize.border_fill import BorderFiller, StabilizedFrame
 from omni.apps.stabilize.estimation import estimate_transforms
-from omni.apps.stabilize.parallax import Parallax
-from omni.apps.stabilize.static_pixels import find_background
+from omni.apps.stabilize.static_pixels import MotionDetector
 from omni.apps.stabilize.transforms import Transforms
 from omni.errors import OmniError
 from omni.geometry.coords import inside
@@ -24,9 +25,6 @@ from omni.runtime.threads import locked_cache, map_in_order
 
 __all__ = ["render_frames", "stabilize_frames", "stabilize_preview"]
 
-CACHED_BACKGROUNDS = 128
-"""Number of frames whose static pixels are kept at full size."""
-
 
 @validate_arguments
 def stabilize_frames(
@@ -36,7 +34,7 @@ def stabilize_frames(
 
     Args:
         run: Open run whose source video is available.
-        transforms: Result of `estimate_transforms`, optionally smoothed or cropped.
+        transforms: Result of `estimate_transforms`, optionally smoothed, cropped or expanded.
         fill: Whether to fill the borders from other frames of the same shot.
         alpha: Whether to add the video's alpha, if it has any, as a fourth channel.
 
@@ -64,18 +62,19 @@ def render_frames(
 ) -> Iterator[StabilizedFrame]:
     """Do `stabilize_frames`, and keep the origin of every pixel."""
     video = run.video
-    camera = background = parallax = None
     if fill:
-        store = run.store
         flow_graph = run.scene.flow_graph
-        camera = estimate_alignment(run)
-        find = partial(find_background, store, flow_graph, camera.matrices)
-        background = locked_cache(find, CACHED_BACKGROUNDS)
-        parallax = Parallax(flow_graph, store.region, camera.matrices, background)
+        camera = estimate_alignment(run).matrices
+        detector = MotionDetector(run.store, flow_graph, camera)
+        find_moving = locked_cache(detector.find_moving, 16)  # the colors and the alpha both ask
 
     def render(source: VideoSource) -> Iterator[StabilizedFrame]:
         with spool_frames(source.native_frames(), len(source)) as frames:
-            filler = BorderFiller(frames, transforms, camera, background, parallax)
+            aligner = None
+            if fill:
+                footage = Footage(frames, find_moving, run.store.shots, margin_px=0)
+                aligner = Aligner(FlowTracks(footage, flow_graph, run.store.region), camera)
+            filler = BorderFiller(frames, transforms, aligner)
             yield from map_in_order(filler.render, range(len(frames)))
 
     def add_alpha(frame: StabilizedFrame, matte: StabilizedFrame) -> StabilizedFrame:

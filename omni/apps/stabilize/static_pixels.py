@@ -1,16 +1,8 @@
 """Find the static pixels of a frame, which are the only ones that may fill another's borders."""
 
-from collections.abc import Iterator
-
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.transients import (
-    MIN_VOTES,
-    find_transients,
-    list_neighbors,
-    make_view,
-)
 from omni.apps.shared.masks.motion_cues import (
     FLOW_TOLERANCE_PX,
     GRID_STEP_PX,
@@ -18,20 +10,17 @@ from omni.apps.shared.masks.motion_cues import (
     iterate_residuals,
 )
 from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
+from omni.apps.shared.views.transients import find_transients
+from omni.apps.shared.views.view import Window
 from omni.correspondences import FlowGraph
-from omni.geometry.coords import (
-    inside,
-    length,
-    pixel_centers,
-    remap_image,
-    tolerance_scale,
-    transform_points,
-)
+from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.geometry.labels import dilate, dilate_square, erode_square, resize_nearest
-from omni.geometry.region import Region
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["find_background", "find_moving_objects", "find_near_scenery"]
+__all__ = ["MotionDetector", "find_near_scenery"]
 
 MAX_STATIC_SPEED_PX = 0.5
 """Residual speed, in processing pixels per frame, below which a pixel counts as static."""
@@ -45,14 +34,14 @@ MIN_STATIC_OVERLAP = 0.85
 VIEW_GAPS = (3, 7, 15)
 """Frame offsets at which the colors of a frame are compared."""
 
-PARALLAX_PX = 0.3
-"""Misalignment per frame that this comparison tolerates, at a 256 px short side."""
+DRIFT_CELLS = 0.3
+"""Misalignment per frame that this comparison tolerates."""
 
-TRANSIENT_MARGIN_PX = 4
-"""Margin for the faint edges of what the comparison finds, at a 256 px short side."""
+TRANSIENT_MARGIN_CELLS = 4
+"""Margin for the faint edges of what the comparison finds."""
 
-MIN_TRANSIENT_AREA_PX2 = 60
-"""Area that such a find needs unless it adjoins a moving object, at a 256 px short side."""
+MIN_TRANSIENT_CELLS = 60
+"""Area that such a find needs unless it adjoins a moving object."""
 
 MIN_CONFIRMED_FRACTION = 0.05
 """Fraction of a region with deviating flow whose colors must deviate too."""
@@ -67,38 +56,82 @@ MIN_SCENERY_FRACTION = 0.02
 """Fraction of the frame that must show parallax for that to excuse a deviating flow."""
 
 
-def find_background(store: Store, flow_graph: FlowGraph, camera: np.ndarray, t: int) -> np.ndarray:
-    """Return the (H, W) bool mask of the video's pixels that show no moving object or shadow.
+class MotionDetector:
+    """Finds what moves in a run, given matrices (T, 3, 3) that align its background in pixels."""
 
-    Args:
-        store: Frames and labels of the video.
-        flow_graph: Stored flows.
-        camera: (T, 3, 3) matrices that align the background, in pixels of the video.
-        t: Index of the frame.
-    """
-    region = store.region
-    scale = tolerance_scale(store.size)
-    views = [
-        make_view(store.frames[s], xy, PARALLAX_PX * abs(s - t))
-        for s, xy in _follow_camera(t, VIEW_GAPS, store.shots, region, camera)
-    ]
-    transients = find_transients(np.asarray(store.frames[t]), views)
-    # Flow is arbitrary in a clear sky, so colors must confirm it wherever they can be compared.
-    is_compared = np.sum([view.valid for view in views], 0) >= MIN_VOTES
-    by_flow = _find_moving_pixels(t, flow_graph, region, camera)
-    moving = keep_connected(by_flow, transients | ~is_compared, min_fraction=MIN_CONFIRMED_FRACTION)
-    objects = np.zeros_like(moving)
-    if store.labels is not None:
-        objects = find_moving_objects(t, store.labels, store.shots, region, camera)
-    moving |= objects
-    # Lone specks are fine texture that parallax or the lens has displaced.
-    grown = dilate(transients, TRANSIENT_MARGIN_PX * scale) | moving
-    moving |= keep_connected(grown, transients | moving, min_area=MIN_TRANSIENT_AREA_PX2 * scale**2)
-    if store.objects is not None and store.masks is None:  # all large moving objects are labeled
-        distance = measure_distance(objects, exact=False)
-        apart = distance > SHADOW_RADIUS * np.sqrt(objects.sum())
-        moving &= ~find_near_scenery(t, flow_graph, moving & apart, ~moving)
-    return ~region.paste(resize_nearest(moving, region.extent) > 0)
+    def __init__(self, store: Store, flow_graph: FlowGraph, camera: np.ndarray):
+        self._store = store
+        self._graph = flow_graph
+        self._footage = Footage(store.frames, lambda t: np.zeros(store.size, bool), store.shots)
+        origin, corner = store.region.to_original(np.array([[0.0, 0.0], [1.0, 1.0]]))
+        to_original = np.c_[np.eye(3, 2) * (corner - origin), [*origin, 1]]
+        self._aligner = Aligner(FlowTracks(self._footage, flow_graph), camera @ to_original)
+
+    def find_moving(self, t: int) -> np.ndarray:
+        """Return the (H, W) bool mask of the video's pixels that show a moving object or shadow."""
+        store = self._store
+        window = Window(self._footage, t)
+        views = self._aligner.by_plane(window, self._footage.list_neighbors(t, VIEW_GAPS))
+        transients, is_compared = map(window.to_pixels, find_transients(window, views, DRIFT_CELLS))
+        # Flow is arbitrary in a clear sky, so colors must confirm it wherever they can be compared.
+        evidence = transients | ~is_compared
+        moving = keep_connected(
+            self._find_by_flow(t), evidence, min_fraction=MIN_CONFIRMED_FRACTION
+        )
+        objects = np.zeros_like(moving) if store.labels is None else self.find_objects(t)
+        moving |= objects
+        # Lone specks are fine texture that parallax or the lens has displaced.
+        cell = self._footage.cell_px
+        grown = dilate(transients, TRANSIENT_MARGIN_CELLS * cell) | moving
+        moving |= keep_connected(grown, transients | moving, min_area=MIN_TRANSIENT_CELLS * cell**2)
+        if store.objects is not None and store.masks is None:  # all large movers are labeled
+            apart = measure_distance(objects, exact=False) > SHADOW_RADIUS * np.sqrt(objects.sum())
+            moving &= ~find_near_scenery(t, self._graph, moving & apart, ~moving)
+        return store.region.paste(resize_nearest(moving, store.region.extent) > 0)
+
+    def find_objects(self, t: int) -> np.ndarray:
+        """Mark the labeled objects (h, w) of a frame, except those that are seen to stay in place.
+
+        This also finds objects on which the flow fails.
+        """
+        labels = self._store.labels
+        assert labels is not None
+        own = np.asarray(labels[t])
+        same, compared = np.zeros((2, 256))
+        for s in self._footage.list_neighbors(t, OBJECT_GAPS):
+            xy = self._follow_camera(t, s, pixel_centers(self._store.size))
+            found = remap_image(labels[s], xy, UNKNOWN_LABEL, cv2.INTER_NEAREST)
+            same += np.bincount(own[found == own], minlength=256)
+            compared += np.bincount(own[found != UNKNOWN_LABEL], minlength=256)
+        moves = same <= MIN_STATIC_OVERLAP * compared
+        moves[[0, UNKNOWN_LABEL]] = False
+        return dilate_square(moves[own], 2)
+
+    def _follow_camera(self, t: int, s: int, xy: np.ndarray) -> np.ndarray:
+        """Move processing pixels (R, C, 2) from frame `t` to frame `s` with the background."""
+        cell = self._footage.cell_px
+        return cell * cv2.perspectiveTransform(xy / cell, self._aligner.get_plane(t, s))
+
+    def _find_by_flow(self, t: int) -> np.ndarray:
+        """Mark the processing pixels (h, w) whose flow deviates from that of the camera."""
+        graph = self._graph
+        grid = pixel_centers(graph.size, GRID_STEP_PX)
+        points = grid.reshape(-1, 2)
+        deviation = np.zeros(len(points))
+        for s in (t + step for gap in graph.typical_gaps[:2] for step in (-gap, gap)):
+            moved, error = graph.follow(t, s, points)
+            if np.isfinite(error).all() and 0 <= s < graph.num_frames:
+                deviation += length(moved - self._follow_camera(t, s, grid).reshape(-1, 2))
+        # Fit only the half that follows the camera best, or a large object could pass for it.
+        background = np.flatnonzero(~(deviation > np.median(deviation)))
+        speed = np.zeros(len(points), np.float32)
+        for gap, reliable, distance in iterate_residuals(t, graph, points, background):
+            speed = np.where(
+                reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed
+            )
+        # Flow is unreliable at the boundaries of moving objects.
+        grown = cv2.dilate(speed.reshape(grid.shape[:2]), np.ones((3, 3), np.uint8))
+        return cv2.resize(grown, graph.size[::-1]) >= MAX_STATIC_SPEED_PX
 
 
 def find_near_scenery(
@@ -133,62 +166,3 @@ def find_near_scenery(
     # Single outliers are errors of the flow at the edges of the scenery.
     movers = dilate_square(erode_square(is_suspect & contradicts, 1), 2)
     return suspects & (resize_nearest(movers, flow_graph.size) == 0)
-
-
-def _follow_camera(
-    t: int, gaps: tuple[int, ...], shots: np.ndarray, region: Region, camera: np.ndarray
-) -> Iterator[tuple[int, np.ndarray]]:
-    """Yield the frames at `gaps` from `t`, with its processing pixels (h, w, 2) in them."""
-    points = region.to_original(pixel_centers(region.size))
-    for s in list_neighbors(t, gaps, shots):
-        xy = cv2.perspectiveTransform(points, np.linalg.solve(camera[s], camera[t]))
-        yield s, region.to_processing(xy)
-
-
-def _find_moving_pixels(
-    t: int, flow_graph: FlowGraph, region: Region, camera: np.ndarray
-) -> np.ndarray:
-    """Mark the processing pixels (h, w) whose flow deviates from that of the `camera`."""
-    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
-    points = grid.reshape(-1, 2)
-    deviation = np.zeros(len(points))
-    for other in (t + step for gap in flow_graph.typical_gaps[:2] for step in (-gap, gap)):
-        moved, error = flow_graph.follow(t, other, points)
-        if np.isfinite(error).all():
-            expected = transform_points(
-                np.linalg.solve(camera[other], camera[t]), region.to_original(points)
-            )
-            deviation += length(region.to_original(moved) - expected)
-    # Fit only the half that follows the camera best, or a large object could pass as background.
-    background = np.flatnonzero(~(deviation > np.median(deviation)))
-    speed = np.zeros(len(points), np.float32)
-    for gap, reliable, distance in iterate_residuals(t, flow_graph, points, background):
-        speed = np.where(reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed)
-    # Flow is unreliable at the boundaries of moving objects.
-    grown = cv2.dilate(speed.reshape(grid.shape[:2]), np.ones((3, 3), np.uint8))
-    return cv2.resize(grown, region.size[::-1]) >= MAX_STATIC_SPEED_PX
-
-
-def find_moving_objects(
-    t: int, labels: np.ndarray, shots: np.ndarray, region: Region, camera: np.ndarray
-) -> np.ndarray:
-    """Mark the labeled objects (h, w) of a frame, except those that are seen to stay in place.
-
-    Unlike `_find_moving_pixels`, this also finds objects on which the flow fails.
-
-    Args:
-        t: Index of the frame.
-        labels: (T, h, w) uint8 labels of the processed region.
-        shots: (T,) shot of each frame.
-        region: The processed region.
-        camera: (T, 3, 3) matrices that align the background, in pixels of the video.
-    """
-    own = np.asarray(labels[t])
-    same, compared = np.zeros((2, 256))
-    for s, xy in _follow_camera(t, OBJECT_GAPS, shots, region, camera):
-        found = remap_image(labels[s], xy, UNKNOWN_LABEL, cv2.INTER_NEAREST)
-        same += np.bincount(own[found == own], minlength=256)
-        compared += np.bincount(own[found != UNKNOWN_LABEL], minlength=256)
-    moves = same <= MIN_STATIC_OVERLAP * compared
-    moves[[0, UNKNOWN_LABEL]] = False
-    return dilate_square(moves[own], 2)

@@ -8,23 +8,23 @@ import numpy as np
 
 from omni.apps.shared.messages import format_percent, warn_about_frames
 from omni.apps.shared.output import EditOutput
-from omni.apps.shared.tables import write_table
+from omni.apps.shared.tables import write_corner_pins, write_table
 from omni.apps.stabilize.rendering import render_frames
 from omni.apps.stabilize.transforms import Transforms
 from omni.errors import OmniError
 from omni.geometry.coords import transform_points
 from omni.geometry.timeline import Timeline
-from omni.io.tracks.cornerpin import format_corner_pin
+from omni.io.images.levels import white_level
 from omni.io.tracks.queries import Queries, read_valid_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, object_queries, open_run
-from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
 from omni.tracking import NamedQueries
 
 __all__ = [
     "BorderShares",
+    "describe_zoom",
     "open_target",
     "parse_window",
     "write_frames",
@@ -84,7 +84,9 @@ def open_target(
     return opened, object_queries(opened, label_maps, label, frame)
 
 
-def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: bool) -> BorderShares:
+def write_frames(
+    output: EditOutput, run: Run, transforms: Transforms, fill: bool, add_alpha: bool
+) -> BorderShares:
     """Write the stabilized video, and warn of the frames in which much had to be guessed."""
     source = run.video
     shares = np.zeros((len(source), len(BorderShares._fields)))
@@ -92,14 +94,26 @@ def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: boo
     def count_pixels() -> Iterator[np.ndarray]:
         for t, frame in enumerate(render_frames(run, transforms, fill, alpha=True)):
             shares[t] = frame.copied.mean(), frame.guessed.mean(), frame.unfilled.mean()
-            yield frame.image
+            image = frame.image
+            if add_alpha and not source.has_alpha:
+                image = np.dstack(
+                    [image, ~frame.unfilled * image.dtype.type(white_level(image.dtype))]
+                )
+            yield image
 
     with progress_bar("stabilizing", len(source), unit="frames") as bar:
         output.write(with_progress(count_pixels(), bar.update))
     guessed = {t: share for t, share in enumerate(shares[:, 1]) if share > MIN_REPORTED_FRACTION}
     problem = "no frame shows the background of parts of the border, which were guessed"
-    warn_about_frames(problem, source, guessed)
+    warn_about_frames(problem, source.timeline, guessed)
     return BorderShares(*shares.mean(0).tolist())
+
+
+def describe_zoom(before: Transforms, after: Transforms) -> str:
+    """Say by how much `Transforms.crop` has enlarged the shots."""
+    zooms = (after.views @ np.linalg.inv(before.views))[:, 0, 0]
+    amounts = dict.fromkeys(f"{100 * (zoom - 1):.1f}" for zoom in (zooms.min(), zooms.max()))
+    return f"zoomed in by {' to '.join(amounts)} %"
 
 
 def parse_window(text: str, timeline: Timeline) -> float:
@@ -128,14 +142,10 @@ def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> 
     timeline = source.timeline
     if out.suffix.lower() == ".nk":
         corners = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float64)
-        output_corners = transform_points(transforms.output_matrices, corners[:, None])
-        if raster := source.raster:
-            corners = raster.to_stored(corners)
-            output_corners = raster.to_stored(output_corners)
-            height = raster.stored_size[0]
-        numbers = np.rint(timeline.count_movie_from_one().numbers).astype(int)
-        make_folder(out.parent)
-        write_atomic(out, format_corner_pin(corners, output_corners, numbers, height).encode())
+        moved = transform_points(transforms.output_matrices, corners[:, None])
+        # Nuke counts rows from the bottom, which is that of the canvas.
+        moved[..., 1] -= (transforms.canvas or source.size)[0] - height
+        write_corner_pins(out, source, [(corners, moved, np.arange(len(source)))])
         return
     entries = {f"m{i + 1}{j + 1}": transforms.output_matrices[:, i, j] for i, j in np.ndindex(3, 3)}
     columns = {"frame": timeline.numbers, "seconds": timeline.seconds, **entries}
@@ -143,6 +153,7 @@ def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> 
         "made_by": "omni",
         "width": width,
         "height": height,
+        **({"canvas": transforms.canvas[::-1]} if transforms.canvas else {}),
         "convention": "m @ (x, y, 1) maps a frame position to the stabilized output; the center of "
         "the top-left pixel is (0.5, 0.5) and y points down",
     }

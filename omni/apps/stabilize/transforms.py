@@ -23,6 +23,9 @@ __all__ = ["Transforms", "sample_image"]
 SPLINE_STEP_PX = 8
 """Spacing of the grid on which the spline is evaluated before bilinear upsampling."""
 
+MAX_CANVAS = 25
+"""Largest area of an expanded output, in frames."""
+
 
 @dataclass(frozen=True)
 class Transforms(Alignment):
@@ -37,11 +40,13 @@ class Transforms(Alignment):
             `warp`.
         displacements: (N, T, 2) offsets of the anchors in each frame from the positions that
             `matrices` predict; NaN where unknown.
+        canvas: (H, W) of the output, unless it is that of the video; see `expand`.
     """
 
     views: np.ndarray
     anchors: np.ndarray
     displacements: np.ndarray
+    canvas: tuple[int, int] | None = None
 
     @classmethod
     def identity(cls, count: int) -> Transforms:
@@ -92,7 +97,8 @@ class Transforms(Alignment):
         return transform_points(self._interpolate(self.views, times), stabilized)
 
     def compute_source_xy(self, t: int, size: tuple[int, int]) -> np.ndarray:
-        """Return the (H, W, 2) position in frame `t` of each pixel of an (H, W) output."""
+        """Return the position (..., 2) of each output pixel in frame `t`, of `size` (H, W)."""
+        size = self.canvas or size
         inverse = np.linalg.inv(self.views[t] @ self.matrices[t])
         source_xy = cv2.perspectiveTransform(pixel_centers(size).astype(np.float64), inverse)
         if len(self.anchors):
@@ -135,7 +141,7 @@ class Transforms(Alignment):
         times = indices if times is None else times
         parts = np.split(indices, np.flatnonzero(np.diff(self.shots)) + 1)
         paths = [smooth_path(self.matrices[at], times[at], frames / 2, center) for at in parts]
-        return replace(self, views=np.linalg.inv(np.concatenate(paths)))
+        return replace(self, views=np.linalg.inv(np.concatenate(paths)), canvas=None)
 
     @validate_arguments
     def crop(self, size: tuple[int, int]) -> Transforms:
@@ -144,9 +150,9 @@ class Transforms(Alignment):
         Raises:
             OmniError: Less than a tenth of the width would remain.
         """
-        center = np.divide(size[::-1], 2)
+        center = np.divide((self.canvas or size)[::-1], 2)
         views = self.views.copy()
-        distance = ((np.abs(pixel_centers(size) - center) - 1) / center).max(-1)
+        distance = ((np.abs(pixel_centers(self.canvas or size) - center) - 1) / center).max(-1)
         for shot in np.unique(self.shots):
             frames = np.flatnonzero(self.shots == shot).tolist()
             crop_fraction = min(
@@ -162,6 +168,30 @@ class Transforms(Alignment):
             zoom[:2, 2] = center * (1 - 1 / crop_fraction)
             views[frames] = zoom @ views[frames]
         return replace(self, views=views)
+
+    @validate_arguments
+    def expand(self, size: tuple[int, int]) -> Transforms:
+        """Return transforms onto the smallest even `canvas` that holds every frame of size (H, W).
+
+        Raises:
+            OmniError: The canvas would be over 25 times as large as a frame.
+        """
+        height, width = size
+        steps = np.linspace(0, 1, 9)  # a warp bends the edges
+        outline = np.array([xy for k in steps for xy in ((k, 0), (k, 1), (0, k), (1, k))])
+        outline = np.repeat(outline[:, None] * (width, height), len(self.shots), 1)
+        xy = self.apply(outline).reshape(-1, 2).round(2)
+        low = np.floor(xy.min(0))
+        extent = 2 * np.ceil((xy.max(0) - low) / 2)
+        depth = (outline * self.output_matrices[:, 2, :2]).sum(-1) + self.output_matrices[:, 2, 2]
+        if np.ptp(np.sign(depth), axis=0).any() or not extent.prod() <= MAX_CANVAS * height * width:
+            raise OmniError(
+                f"the frames spread over more than {MAX_CANVAS} times their area: omit --expand, "
+                "follow the camera with --smooth, or choose a --frame in the middle of the move"
+            )
+        shift = np.eye(3)
+        shift[:2, 2] = -low
+        return replace(self, views=shift @ self.views, canvas=(int(extent[1]), int(extent[0])))
 
     def _fit_displacement_field(self, t: int) -> Callable[[np.ndarray], np.ndarray]:
         return fit_displacement_field(self.anchors, self.displacements[:, t])

@@ -32,7 +32,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
 
 
 def format_corner_pin(
-    start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, height: int
+    start: np.ndarray, corners: np.ndarray, numbers: np.ndarray, height: int, suffix: str = ""
 ) -> str:
     """Format a CornerPin2D node as Nuke script text.
 
@@ -41,6 +41,7 @@ def format_corner_pin(
         corners: (4, T, 2) destination corners in pixels, in the same order.
         numbers: (T,) frame numbers.
         height: Frame height in pixels, used to flip the y axis.
+        suffix: End of the node's name.
     """
     all_frames = np.ones(len(numbers), bool)
     lines = ["CornerPin2D {"]
@@ -50,7 +51,7 @@ def format_corner_pin(
         lines.append(f" to{index} {{{x_curve} {y_curve}}}")
     for index, (x, y) in enumerate(start, 1):
         lines.append(f" from{index} {{{x:.4f} {height - y:.4f}}}")
-    return "\n".join([*lines, " name omni_cornerpin", "}", ""])
+    return "\n".join([*lines, f" name omni_cornerpin{suffix}", "}", ""])
 
 
 def order_corners(tracks: TrackData) -> tuple[list[int], int]:

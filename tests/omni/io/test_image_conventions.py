@@ -9,7 +9,7 @@ import pytest
 import tifffile
 from PIL import Image, ImageCms
 
-from omni.apps.paint.painted_frames import read_painted_frame
+from omni.apps.shared.painted_images import read_painted_frame
 from omni.io.images.reading import read_layer
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video

@@ -2,9 +2,10 @@
 
 from typing import Literal, get_args
 
+import cv2
 import numpy as np
 
-from omni.geometry.coords import length, transform_points
+from omni.geometry.coords import length
 from omni.geometry.robust import geman_mcclure
 
 __all__ = ["MotionModel", "constrains_model", "fit_transform"]
@@ -61,7 +62,7 @@ def fit_transform(
         The (3, 3) transform from `source` to `target`.
     """
     for _ in range(iterations):
-        residuals = length(transform_points(matrix, source) - target)
+        residuals = length(cv2.perspectiveTransform(source[None].astype(float), matrix)[0] - target)
         median = np.quantile(residuals, 0.5, weights=prior, method="inverted_cdf")
         scale = OUTLIER_SIGMAS * max(1.5 * float(median), float(np.median(sigma)))
         weight = prior * geman_mcclure(residuals, scale) / sigma**2
@@ -81,8 +82,8 @@ def _solve_least_squares(
     radii = length(source - centroid)
     spread = max(1.0, float(np.sqrt(np.average(radii**2, weights=weight))))
     normalization = np.array([[1, 0, -centroid[0]], [0, 1, -centroid[1]], [0, 0, spread]]) / spread
-    (x, y) = transform_points(normalization, source).T
-    (u, v) = transform_points(normalization, target).T
+    x, y = ((source - centroid) / spread).T
+    u, v = ((target - centroid) / spread).T
     one = np.ones_like(x)
     zero = np.zeros_like(x)
     if model in ("similarity", "warp"):

@@ -8,9 +8,10 @@ from collections.abc import Callable, Sequence
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.flow_alignment import FlowAligner
 from omni.apps.shared.inpainting.hidden_outline import drop_slivers
 from omni.apps.shared.regions import keep_connected
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box
 
@@ -39,12 +40,13 @@ MAX_LABELED_FRACTION = 0.3
 
 
 def find_carrier(
-    flow: FlowAligner, labeled: Sequence[Callable[[int], np.ndarray]], t: int
+    flow: FlowTracks, aligner: Aligner, labeled: Sequence[Callable[[int], np.ndarray]], t: int
 ) -> np.ndarray:
     """Return uint8 labels (h, w) that are 1 on what adjoins the masks of a frame and moves along.
 
     Args:
         flow: The masked video and its motion.
+        aligner: The motion of its background.
         labeled: Functions that return the labels (h, w) of the objects that are known already.
         t: Index of the frame.
     """
@@ -54,7 +56,7 @@ def find_carrier(
         return carrier
     box = find_bounding_box(masked, round(SEARCH_RADIUS * np.sqrt(masked.sum())))
     masked = masked[box]
-    along = _find_companions(flow, t, t - 1, box) | _find_companions(flow, t, t + 1, box)
+    along = np.any([_find_companions(flow, aligner, t, s, box) for s in (t - 1, t + 1)], 0)
     along = drop_slivers(~dilate(~dilate(along, MAX_GAP_CELLS), MAX_GAP_CELLS) & ~masked)
     along = keep_connected(along, along, min_area=MIN_AREA_RATIO * masked.sum())
     for read in labeled:
@@ -63,14 +65,16 @@ def find_carrier(
     return carrier
 
 
-def _find_companions(flow: FlowAligner, t: int, s: int, box: tuple[slice, slice]) -> np.ndarray:
+def _find_companions(
+    flow: FlowTracks, aligner: Aligner, t: int, s: int, box: tuple[slice, slice]
+) -> np.ndarray:
     """Mark the cells (R, C) that move from frame `t` to `s` like the masked ones."""
     footage = flow.footage
     masked = footage.get_masked(t)[box]
-    if not footage.graph.has_pair(t, s) or (plane := flow.get_plane(t, s)) is None:
+    if not flow.graph.has_pair(t, s) or (plane := aligner.get_plane(t, s)) is None:
         return np.zeros_like(masked)
     grid = np.ascontiguousarray(footage.grid[box])
-    moved, _ = footage.compose(t, s, grid)
+    moved, _ = flow.compose(t, s, grid)
     static = cv2.perspectiveTransform(grid, plane)
     velocity = np.median((moved - static)[masked], 0)
     if (speed := length(velocity)) < MIN_SPEED_CELLS:

@@ -1,28 +1,26 @@
 """Choose the sources of each frame, and fill its holes from them."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from itertools import product
 
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.band_alignment import BandViews, HoleBands
 from omni.apps.shared.inpainting.blur import match_blur
 from omni.apps.shared.inpainting.carrier import find_carrier
-from omni.apps.shared.inpainting.flow_alignment import FlowAligner
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, Images
-from omni.apps.shared.inpainting.known_objects import KnownObjects
+from omni.apps.shared.inpainting.known_objects import Hole, KnownObjects
 from omni.apps.shared.inpainting.mosaic import Mosaic
 from omni.apps.shared.inpainting.seam import blend_seam, soften_outlines
 from omni.apps.shared.inpainting.spatial import synthesize_texture
 from omni.apps.shared.regions import list_labels
-from omni.correspondences import FlowGraph
-from omni.field import MotionField
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import CACHED_FRAMES
+from omni.apps.shared.views.tracks import FlowTracks
+from omni.apps.shared.views.view import View
 from omni.geometry.coords import remap_image
 from omni.geometry.labels import dilate, find_bounding_box, label_components
-from omni.geometry.region import Region
 from omni.io.images.levels import saturate_cast
 from omni.runtime.threads import locked_cache
 
@@ -31,14 +29,26 @@ __all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
 CONTEXT_CELLS = 10
 """Width of the surroundings by which the sources of a hole are aligned and judged."""
 
-SOURCE_GAPS = (1, 2, 4, 7, 11, 17, 27, 44)
+SOURCE_GAPS = (1, 2, 3, 5, 7, 10, 14, 19, 26, 35, 48)
 """Frame offsets of the regular sources, in both directions."""
+
+LIGHT_CELLS = 8
+"""Distance over which the sources are matched to the light around a hole."""
+
+MAX_STATIC_ERROR = 0.1
+"""Squared error, relative to the contrast, above which the scene may move in itself."""
+
+MIN_MOVING_FRACTION = 0.1
+"""Fraction of a hole that must have such errors for the flow to be followed too."""
 
 NUM_EXTRA_SOURCES = 8
 """Number of evenly spaced frames tried when the regular sources leave a hole."""
 
 MAX_OBJECT_GAP_FRAMES = 8
 """Distance in time up to which synthesized texture follows an object, which turns and bends."""
+
+MAX_PLATES = 4
+"""Number of the nearest clean plates that a frame uses."""
 
 NUM_PROBE_PIXELS = 800
 """Approximate number of missing pixels that are looked up in the masks of all frames."""
@@ -51,8 +61,8 @@ class InpaintedFrame:
     Attributes:
         image: (H, W, 3) result in the dtype of the input, unchanged outside the dilated mask.
         unseen: (H, W) bool mask of the pixels that no frame reveals. Their texture is synthesized.
-        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because the field
-            explains their surroundings worse or does not cover them.
+        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because they do
+            not move like a static scene.
     """
 
     image: np.ndarray
@@ -64,39 +74,30 @@ class Inpainter:
     """Video inpainter that fills masked regions from other frames of the same shot.
 
     Args:
-        frames: T video frames (H, W, 3).
-        masks: T binary masks (H, W) of the objects to remove.
-        region: Processed region of the video.
-        flow_graph: The stored flows.
-        field: The fitted field, or None.
-        shots: (T,) shot of each frame.
+        flow: The video with the masks of the objects to remove, and its motion.
         objects: Sources of labels of the objects that stay. Each returns the uint8 labels (H, W) of
             a frame, which are 0 elsewhere.
+        plates: Clean plates by frame index: (H, W, 4) float32 in the frames' range, with an alpha.
     """
 
     def __init__(
         self,
-        frames: Images,
-        masks: Images,
-        region: Region,
-        flow_graph: FlowGraph,
-        field: MotionField | None,
-        shots: np.ndarray,
+        flow: FlowTracks,
         objects: Sequence[Callable[[int], np.ndarray]] = (),
+        plates: Mapping[int, np.ndarray] | None = None,
     ):
-        self._footage = Footage(frames, masks, region, flow_graph)
-        self._shots = shots
-        self._flow = FlowAligner(self._footage)
+        self._footage = flow.footage
+        self._aligner = Aligner(flow)
+        self._plates = plates or {}
         labeled = [lru_cache(CACHED_FRAMES)(partial(self._sample_labels, read)) for read in objects]
-        carrier = lru_cache(CACHED_FRAMES)(partial(find_carrier, self._flow, labeled))
-        self._objects = [KnownObjects(self._footage, read) for read in (*labeled, carrier)]
-        self._views = None if field is None else BandViews(self._footage, field)
+        carrier = lru_cache(CACHED_FRAMES)(partial(find_carrier, flow, self._aligner, labeled))
+        self._objects = [KnownObjects(flow, read) for read in (*labeled, carrier)]
         # Adjacent frames share their parents, which one thread renders while the others wait.
-        self._get_frame = locked_cache(self._render_frame, 4 * len(frames).bit_length())
+        self._get_frame = locked_cache(self._render_frame, 4 * len(flow.footage.shots).bit_length())
 
     def inpaint(self, t: int) -> InpaintedFrame:
         """Inpaint the frame with index `t`. The result does not depend on earlier calls."""
-        result, _ = self._get_frame(int(t))
+        result = self._get_frame(int(t))
         return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
 
     def _sample_labels(self, read: Callable[[int], np.ndarray], t: int) -> np.ndarray:
@@ -104,16 +105,14 @@ class Inpainter:
         centers = self._footage.cell_px * self._footage.grid
         return remap_image(read(t), centers, None, cv2.INTER_NEAREST)
 
-    def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
-        """Return the result, and the depth bands (h, w) with which the masked cells were filled."""
+    def _render_frame(self, t: int) -> InpaintedFrame:
         footage = self._footage
         frame = self._footage.frames[t]
-        mask = self._footage.masks[t] > 0
+        mask = self._footage.masks(t) > 0
         result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
         dilated = dilate(mask, footage.margin_px)
-        labels = np.zeros(footage.size, np.uint8)
         for hole in self._find_holes(t):
-            mosaic, unseen = self._collect_candidates(hole, labels[hole.box])
+            mosaic, unseen = self._collect_candidates(hole)
             box = hole.pixel_box
             fill, rendered, by_flow = mosaic.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
@@ -133,7 +132,7 @@ class Inpainter:
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)
             result.by_flow[box] |= region & by_flow & ~result.unseen[box]
-        return result, labels
+        return result
 
     def _synthesize(
         self, hole: Hole, image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
@@ -161,67 +160,71 @@ class Inpainter:
         for group in range(1, count):
             cells = masked & (groups == group)
             box = find_bounding_box(cells, CONTEXT_CELLS)
-            yield Hole(self._footage, t, box, cells[box])
+            yield Hole(self._footage, t, box, light_cells=LIGHT_CELLS, cells=cells[box])
 
-    def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Mosaic, np.ndarray]:
-        """Return the candidates for a hole, and the mask of its cells that no frame reveals.
-
-        The frontmost depth band of each cell is written to `labels` (R, C).
-        """
+    def _collect_candidates(self, hole: Hole) -> tuple[Mosaic, np.ndarray]:
+        """Return the candidates for a hole, and the mask of its cells that no frame reveals."""
         t = hole.t
+        aligner = self._aligner
         mosaic = Mosaic(hole, self._objects)
-        shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
+        shot = self._footage.list_shot(t)
         position = shot.index(t)
-        sides = [
-            list(dict.fromkeys(side[:gap][-1] for gap in SOURCE_GAPS))
-            for side in (shot[:position][::-1], shot[position + 1 :])
-            if side
-        ]
-        regular = [s for side in sides for s in side]
-        bands = None
-        by_bands = []
-        if sides and self._views and (volume := self._views.find_volume(t)) is not None:
-            bands = HoleBands(self._views, volume, hole, regular)
-            by_bands = [partial(bands.align, labels=proposal) for proposal in bands.proposals]
-            labels[hole.cells] = bands.proposals[0][hole.cells]
-        for align in (*by_bands, partial(self._flow.align_by_chain, hole)):
-            for side in sides:
-                mosaic.add_sources(align(side), hole.cells)
+        sources = self._footage.list_neighbors(t, SOURCE_GAPS)
+        parents = [shot[k] for k in find_parents(position, len(shot))]
+        plates = sorted(self._plates.keys() & shot, key=lambda s: abs(s - t))[:MAX_PLATES]
+        others = {*parents, *plates} - {t}
+        static = aligner.by_depth(hole, sources, hole.cells, sorted(others), is_fine=True)
+        views = {view.source: view for view in static}
+        for s in filter(views.__contains__, sources):
+            mosaic.add(views[s])
+        sides = shot[:position][::-1], shot[position + 1 :]
+        for side in sides:
+            is_moving = hole.cells & (mosaic.error > MAX_STATIC_ERROR)
+            if is_moving.sum() > MIN_MOVING_FRACTION * hole.cells.sum():
+                chain = aligner.by_flow(hole, side[: SOURCE_GAPS[-1]])
+                mosaic.add_sources((view for view in chain if view.source in sources), is_moving)
         for objects, side in product(self._objects, sides):
-            if mosaic.missing.any():
-                mosaic.add_sources(objects.align(hole, side), mosaic.missing)
-        mosaic.add_skipped()
+            nearby = [s for s in sources if s in side]
+            mosaic.add_sources(objects.align(hole, nearby), mosaic.missing)
+        for s in plates:
+            self._add_plate(mosaic, s, views.get(s))
         background = np.ones_like(hole.cells)
         for objects in self._objects:
             background &= objects.find_surfaces(hole)[0] == 0
         if (wanted := mosaic.missing & background).any():
             masks = (self._footage.get_masked(s)[hole.box] for s in shot)
-            extra = find_extra_sources(masks, wanted, {position})
-            sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
-            mosaic.add_sources(self._flow.align_by_plane(hole, sources), wanted)
-            mosaic.add_skipped()
+            extra = {shot[k] for k in find_extra_sources(masks, wanted, {position})} - {*views}
+            far = aligner.by_plane(hole, sorted(extra, key=lambda s: abs(s - t)))
+            mosaic.add_sources(map(aligner.hide_movers, far), wanted)
         unseen = mosaic.missing
-        for s in (shot[k] for k in find_parents(position, len(shot))):
-            if (unseen & background).any():
-                self._inherit_background(mosaic, s, unseen & background, bands)
+        for s in parents:
+            if (unseen & background).any() and s in views:
+                mosaic.add(replace(views[s], clean=self._get_frame(s).image), unseen & background)
             if (unseen & ~background).any() and abs(s - t) <= MAX_OBJECT_GAP_FRAMES:
-                for objects in self._objects:
-                    for alignment in objects.align(hole, [s]):
-                        mosaic.add_completed(alignment, self._get_frame(s)[0].image, unseen)
+                for view in self._align_objects(hole, s):
+                    mosaic.add(replace(view, clean=self._get_frame(s).image), unseen)
         return mosaic, unseen
 
-    def _inherit_background(
-        self, mosaic: Mosaic, s: int, wanted: np.ndarray, bands: HoleBands | None
-    ) -> None:
-        """Offer the inpainted frame `s` for the cells `wanted` (R, C)."""
-        parent, filled = self._get_frame(s)
-        # The bands keep an object that passes in the parent out of the background.
-        if bands and bands.views.find_volume(s) == bands.volume:
-            alignments = bands.align([s], bands.proposals[0], filled)
+    def _align_objects(self, hole: Hole, s: int) -> list[View]:
+        return [view for objects in self._objects for view in objects.align(hole, [s])]
+
+    def _add_plate(self, mosaic: Mosaic, s: int, static: View | None) -> None:
+        """Offer what is painted in the masks of frame `s`, given its `static` view, if any."""
+        hole = mosaic.hole
+        plate = self._plates[s]
+        is_opaque = self._footage.to_cells(plate[..., 3]) > 0.99
+        if s == hole.t:
+            views = [View(hole, s, hole.grid)]
         else:
-            alignments = self._flow.align_by_plane(mosaic.hole, [s])
-        for alignment in alignments:
-            mosaic.add_completed(alignment, parent.image, wanted)
+            between = [k for k in self._footage.list_shot(s) if (k - hole.t) * (s - k) > 0]
+            path = [*sorted(between, reverse=s < hole.t), s]
+            chain = (view for view in self._aligner.by_flow(hole, path) if view.source == s)
+            views = [*([static] if static else chain), *self._align_objects(hole, s)]
+        for view in views:
+            opaque = remap_image(is_opaque.view(np.uint8), view.xy, 0, cv2.INTER_NEAREST) > 0
+            is_hidden = ~self._footage.is_unmasked(s, view.xy)
+            view = replace(view, visible=view.visible & opaque, clean=plate[..., :3])
+            mosaic.add(view, is_hidden | mosaic.missing, is_painted=True)
 
 
 def find_parents(t: int, count: int) -> list[int]:

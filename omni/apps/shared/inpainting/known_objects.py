@@ -8,14 +8,14 @@ Shapes: h x w cells of a frame, R x C cells around a hole. Positions are in cell
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from dataclasses import dataclass, field
+from functools import cache, lru_cache
 from itertools import product
 from typing import NamedTuple
 
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.apps.shared.inpainting.hidden_outline import (
     SLIVER_RADIUS_CELLS,
     continue_outline,
@@ -23,12 +23,15 @@ from omni.apps.shared.inpainting.hidden_outline import (
 )
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
 from omni.apps.shared.regions import list_labels, measure_distance
+from omni.apps.shared.views.footage import CACHED_FRAMES
+from omni.apps.shared.views.tracks import FlowTracks
+from omni.apps.shared.views.view import View, Window
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["KnownObjects", "find_other_objects"]
+__all__ = ["Hole", "KnownObjects", "find_other_objects"]
 
 MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
@@ -59,6 +62,13 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     return labels * is_other[labels]
 
 
+@dataclass(frozen=True, eq=False)
+class Hole(Window):
+    """The masked `cells` (R, C) to fill, in a window that other holes may reach into."""
+
+    cells: np.ndarray = field(kw_only=True)
+
+
 class _HiddenObjects(NamedTuple):
     """The objects of a frame, continued behind its masks.
 
@@ -76,41 +86,44 @@ class KnownObjects:
     """Labeled objects that remain in the video.
 
     Args:
-        footage: The masked video.
+        flow: The masked video and its motion.
         read_labels: Returns the uint8 labels (h, w) of a frame, which are 0 outside the objects.
             It should cache them.
     """
 
-    def __init__(self, footage: Footage, read_labels: Callable[[int], np.ndarray]):
-        self._footage = footage
+    def __init__(self, flow: FlowTracks, read_labels: Callable[[int], np.ndarray]):
+        self._footage = footage = flow.footage
+        self._graph = flow.graph
         self._get_labels = read_labels
+        self._get_present = cache(lambda t: list_labels(read_labels(t)))
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
         self._get_clearance = lru_cache(CACHED_FRAMES)(
             lambda t: measure_distance(footage.get_masked(t), exact=False)
         )
         self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
-        self._get_motion = ObjectMotions(footage, read_labels).get
+        self._get_motion = ObjectMotions(flow, read_labels).get
 
-    def find_misplaced(self, hole: Hole, alignment: HoleAlignment, inpainted: bool) -> np.ndarray:
-        """Mark the cells (R, C) that an alignment takes from another surface than theirs.
+    def find_misplaced(self, hole: Hole, view: View) -> np.ndarray:
+        """Mark the cells (R, C) that a view takes from another surface than theirs.
 
-        Unless the source is `inpainted`, that includes the points of an object that it masks too.
+        Unless the source is clean, that includes the points of an object that it masks too.
         """
-        s = alignment.source
+        s = view.source
+        inpainted = view.clean is not None
         behind, revealed = (part[hole.box] for part in self._get_completed(hole.t))
-        found = remap_image(self._get_grown(s, inpainted), alignment.xy, 0, cv2.INTER_NEAREST)
+        found = remap_image(self._get_grown(s, inpainted), view.xy, 0, cv2.INTER_NEAREST)
         misplaced = np.zeros_like(hole.cells)
-        # A mask that passes quickly is left to the alignments, which also follow bending limbs.
+        # A mask that passes quickly is left to the flow, which also follows bending limbs.
         slow = hole.cells & (revealed < SLOW_REVEALED_FRACTION)
         for label in list_labels(behind[slow]):
             labels = self._get_completed(s).labels if inpainted else self._get_labels(s)
-            wrong = remap_image(labels, alignment.xy, 0, cv2.INTER_NEAREST) != label
+            wrong = remap_image(labels, view.xy, 0, cv2.INTER_NEAREST) != label
             if not inpainted and (motion := self._get_motion(label, s, hole.t)) is not None:
                 xy = cv2.transform(hole.grid, np.linalg.inv(motion.matrix)[:2])
                 clearance = remap_image(self._get_clearance(s), xy)
                 slipped = clearance <= motion.deviation - TOLERANCE_CELLS
-                slipped |= length(xy - alignment.xy) > motion.deviation
+                slipped |= length(xy - view.xy) > motion.deviation
                 wrong |= slipped & (revealed < CARRIED_REVEALED_FRACTION)
             misplaced |= wrong & (slow | ~hole.cells) & (behind == label)
         for label in list_labels(found[hole.cells]):
@@ -119,18 +132,18 @@ class KnownObjects:
                 continue
             cells = (found == label) & ~(on_object & (slow | ~hole.cells))
             if (motion := self._get_motion(label, s, hole.t)) is not None:
-                xy = cv2.transform(alignment.xy, motion.matrix[:2])
+                xy = cv2.transform(view.xy, motion.matrix[:2])
                 cells &= length(xy - hole.grid) > motion.deviation
             misplaced |= cells
         return misplaced
 
-    def align(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
+    def align(self, hole: Hole, sources: Sequence[int]) -> Iterator[View]:
         """Move the cells of a hole that lie on an object with that object."""
         expected = self._get_completed(hole.t).labels[hole.box]
         for s, label in product(sources, list_labels(expected[hole.cells])):
             if (motion := self._get_motion(label, hole.t, s)) is not None:
                 xy = cv2.transform(hole.grid, motion.matrix[:2])
-                yield HoleAlignment(s, xy, expected == label, True)
+                yield View(hole, s, xy, visible=expected == label, is_static=False)
 
     def find_surfaces(self, hole: Hole) -> tuple[np.ndarray, np.ndarray]:
         """Return the labels (R, C) behind and around a hole, and a mask that adds soft edges."""
@@ -159,18 +172,25 @@ class KnownObjects:
         box = find_bounding_box(masked, 2)
         voters = [t + gap for gap in VOTING_GAPS if self._is_continuous(t, t + gap)]
         hidden = np.concatenate([self._get_guess(s)[footage.get_masked(s)] for s in voters])
-        for label in list_labels(hidden):
+        # An object that is gone for a while may pass behind the masks.
+        before, after = (
+            {k for s in voters if side * (s - t) > 0 for k in self._get_present(s)}
+            for side in (-1, 1)
+        )
+        for label in sorted({*list_labels(hidden), *(before & after) - {*self._get_present(t)}}):
             ballots = [self._vote(label, t, s, footage.grid[box]) for s in voters]
             votes, revealed = cv2.split(np.mean(ballots, 0))
             elected = cv2.medianBlur((votes > 0).view(np.uint8), 2 * SLIVER_RADIUS_CELLS + 1) > 0
             if (elected := elected & masked[box]).any():
                 result.labels[box][elected] = label
-                result.revealed[box][elected] = revealed[elected].mean() * (revealed[elected] > 0)
+                # Nothing around the hole leads the flow to an object that is hidden whole.
+                share = revealed[elected].mean() * (label in self._get_present(t))
+                result.revealed[box][elected] = share * (revealed[elected] > 0)
         return result
 
     def _is_continuous(self, t: int, s: int) -> bool:
         """Test whether frame `s` exists, and no cut separates it from frame `t`."""
-        return all(self._footage.graph.has_pair(k, k + 1) for k in range(min(t, s), max(t, s)))
+        return all(self._graph.has_pair(k, k + 1) for k in range(min(t, s), max(t, s)))
 
     def _vote(self, label: int, t: int, s: int, xy: np.ndarray) -> np.ndarray:
         """Ask frame `s` whether positions (R, C, 2) of frame `t` lie on an object.

@@ -7,7 +7,8 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage
+from omni.apps.shared.views.footage import CACHED_FRAMES
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.coords import length, remap_image, transform_points
 
 __all__ = ["TOLERANCE_CELLS", "ObjectMotion", "ObjectMotions"]
@@ -48,8 +49,8 @@ class ObjectMotions:
         get: Function of a label and two frames; see `_follow`.
     """
 
-    def __init__(self, footage: Footage, read_labels: Callable[[int], np.ndarray]):
-        self._footage = footage
+    def __init__(self, flow: FlowTracks, read_labels: Callable[[int], np.ndarray]):
+        self._flow = flow
         self._get_labels = read_labels
         self._get_step = cache(self._fit_step)
         # All alignments of a hole ask for the same.
@@ -60,6 +61,9 @@ class ObjectMotions:
 
         While the object is hidden, it keeps its last motion.
         """
+        if label not in self._get_labels(source) and label in self._get_labels(target):
+            back = self.get(label, target, source)
+            return back and back._replace(matrix=np.linalg.inv(back.matrix))
         direction = 1 if target > source else -1
         step = self._get_step(label, source - direction, source)
         matrix = np.eye(3)
@@ -78,10 +82,10 @@ class ObjectMotions:
 
         Flow tends to miss small, fast objects, whereas an occlusion displaces the centroid.
         """
-        if not self._footage.graph.has_pair(t, s):
+        if not self._flow.graph.has_pair(t, s):
             return None
-        before = self._footage.grid[self._get_labels(t) == label]
-        after = self._footage.grid[self._get_labels(s) == label]
+        before = self._flow.footage.grid[self._get_labels(t) == label]
+        after = self._flow.footage.grid[self._get_labels(s) == label]
         if min(len(before), len(after)) < MIN_MOTION_POINTS:
             return None
         points = before[:: 1 + len(before) // MAX_MOTION_POINTS]
@@ -103,7 +107,7 @@ class ObjectMotions:
 
     def _fit_flow(self, label: int, t: int, s: int, start: np.ndarray) -> ObjectMotion | None:
         """Fit a similarity to the reliable flow of points (N, 2) that stay on an object."""
-        end, confidence = self._footage.compose(t, s, start)
+        end, confidence = self._flow.compose(t, s, start)
         valid = (confidence > 0.5) & self._is_on(label, s, end)
         if valid.sum() < MIN_MOTION_POINTS:
             return None

@@ -7,6 +7,8 @@ import numpy as np
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame, Inpainter
 from omni.apps.shared.inpainting.known_objects import find_other_objects
 from omni.apps.shared.messages import warn_about_frames
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.labels import PackedLabels, resize_nearest
 from omni.pipeline import Run
 from omni.runtime.spooling import spool_frames
@@ -16,7 +18,7 @@ from omni.storage.store import UNKNOWN_LABEL
 __all__ = ["Removal"]
 
 MIN_REPORTED_FRACTION = 0.2
-"""Fraction of a mask that must be synthesized, or filled by flow, for its frame to be reported."""
+"""Fraction of a mask that must be synthesized for its frame to be reported."""
 
 
 class Removal:
@@ -26,6 +28,7 @@ class Removal:
         run: Run that provides the video and its motion.
         masks: (H, W) masks of the objects by frame index. Other frames do not show them.
         others: (H, W) uint8 labels by frame index of objects that stay, besides the run's own.
+        plates: Clean plates by frame index; see `Inpainter`.
     """
 
     def __init__(
@@ -33,7 +36,9 @@ class Removal:
         run: Run,
         masks: Mapping[int, np.ndarray],
         others: Mapping[int, np.ndarray] | None = None,
+        plates: Mapping[int, np.ndarray] | None = None,
     ):
+        self._plates = plates
         self._run = run
         self._store = run.store
         self._others = others or {}
@@ -52,17 +57,14 @@ class Removal:
     def render(self, indices: Sequence[int]) -> Iterator[InpaintedFrame]:
         """Yield the frames at `indices`, then warn of those whose fill is doubtful."""
         video = self._run.video
-        flow_graph = self._run.scene.flow_graph
-        field = self._run.optional_field
         store = self._store
         objects = [self._read_given_objects] if self._others else []
         objects += [] if self._run.find_objects() is None else [self._read_run_objects]
-        by_flow = {}
         unseen = {}
         with spool_frames(video.native_frames(), len(video)) as frames:
-            inpainter = Inpainter(
-                frames, self._holes, store.region, flow_graph, field, store.shots, objects
-            )
+            footage = Footage(frames, self._holes.__getitem__, store.shots)
+            flow = FlowTracks(footage, self._run.scene.flow_graph, store.region)
+            inpainter = Inpainter(flow, objects, self._plates)
             for t, result in zip(indices, map_in_order(inpainter.inpaint, indices), strict=True):
                 hole = self._holes[t] > 0  # the filled region is dilated; count only the mask
                 area = int(hole.sum())
@@ -71,14 +73,9 @@ class Removal:
                 self._unseen_pixels += num_unseen
                 if num_unseen > MIN_REPORTED_FRACTION * area:
                     unseen[t] = num_unseen / area
-                if (num_by_flow := result.by_flow[hole].sum()) > MIN_REPORTED_FRACTION * area:
-                    by_flow[t] = num_by_flow / area
                 yield result
         problem = "much of the mask is not visible in any frame and was synthesized"
-        warn_about_frames(problem, video, unseen)
-        if field is not None:
-            problem = "optical flow filled the parts of the mask that the field explains badly"
-            warn_about_frames(problem, video, by_flow)
+        warn_about_frames(problem, video.timeline, unseen)
 
     def _read_given_objects(self, t: int) -> np.ndarray:
         labels = self._others.get(t, self._empty)

@@ -3,8 +3,7 @@
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.spatial import spread
-from omni.apps.shared.regions import measure_distance
+from omni.apps.shared.regions import measure_distance, spread
 from omni.geometry.labels import dilate
 
 __all__ = ["blend_seam", "soften_outlines"]

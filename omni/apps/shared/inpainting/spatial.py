@@ -9,7 +9,7 @@ import patchmatch
 from omni.apps.shared.regions import measure_distance
 from omni.geometry.labels import dilate, find_bounding_box
 
-__all__ = ["inpaint_spatial", "spread", "synthesize_texture"]
+__all__ = ["inpaint_spatial", "synthesize_texture"]
 
 PATCH_RADIUS_PX = 3
 """Radius of the patches that texture is made of. Thinner gaps are interpolated."""
@@ -20,33 +20,8 @@ TELEA_RADIUS_PX = 5
 MAX_SYNTHESIS_PIXELS = 40_000
 """Larger regions are synthesized at a lower resolution, which bounds the time."""
 
-COARSE_WEIGHT = 0.05
-"""Weight of each pyramid level of `spread` relative to the next finer one."""
-
 OUTLIER_PERCENT = 0.5
 """Percentage of the darkest and of the brightest values that quantization clips."""
-
-
-def spread(values: np.ndarray, weight: np.ndarray, smoothing: int = 0) -> np.ndarray:
-    """Average weighted values with a heavy-tailed kernel, which also fills the gaps between them.
-
-    Args:
-        values: (H, W) or (H, W, C) float32 values.
-        weight: (H, W) nonnegative weights. If all are zero, so is the result.
-        smoothing: Number of the finest pyramid levels to leave out.
-    """
-    weight = weight.astype(np.float32)
-    levels = [cv2.merge([*(channel * weight for channel in cv2.split(values)), weight])]
-    while max(levels[-1].shape[:2]) > 3:
-        levels.append(cv2.pyrDown(levels[-1]))
-    total = levels.pop()
-    for index, level in reversed(list(enumerate(levels))):
-        total = cv2.pyrUp(total, dstsize=level.shape[1::-1])
-        if index >= smoothing:
-            total = cv2.scaleAdd(total, COARSE_WEIGHT, level)
-    *sums, norm = cv2.split(total)
-    norm = norm + 1e-30
-    return cv2.merge([channel / norm for channel in sums])
 
 
 def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray) -> np.ndarray:

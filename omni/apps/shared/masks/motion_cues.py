@@ -11,6 +11,7 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.apps.shared.masks.refinement import discount_logits
+from omni.apps.shared.views.cameras import fit_plane
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers
 
@@ -25,7 +26,7 @@ GRID_STEP_PX = 2
 """Spacing of the grid on which flow is sampled, in processing pixels."""
 
 FLOW_TOLERANCE_PX = 1.5
-"""Largest forward-backward error of reliable flow, and the RANSAC inlier threshold."""
+"""Largest forward-backward error of reliable flow."""
 
 MAX_FIT_POINTS = 800
 """Number of background pixels sampled to fit a homography."""
@@ -113,9 +114,7 @@ def iterate_residuals(
         fitted = samples[reliable[samples]]
         if len(fitted) < MIN_FIT_POINTS:
             continue
-        homography, inliers = cv2.findHomography(
-            points[fitted], flow_xy[fitted], cv2.RANSAC, FLOW_TOLERANCE_PX
-        )
-        if homography is not None and inliers.mean() >= MIN_INLIER_FRACTION:
+        homography = fit_plane(points[fitted], flow_xy[fitted], MIN_INLIER_FRACTION)
+        if homography is not None:
             expected = cv2.perspectiveTransform(points[None], homography)[0]
             yield abs(other - t), reliable, length(flow_xy - expected)

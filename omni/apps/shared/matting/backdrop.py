@@ -1,12 +1,13 @@
 """Look up the scene behind an object's outline in the frames that reveal it."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
+import cv2
 import numpy as np
 
-from omni.apps.shared.matting.scene_motion import SceneMotion
-from omni.geometry.bilinear import sample_color
-from omni.runtime.kernels import as_input, inline_kernel, kernel
+from omni.apps.shared.views.view import View
+from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["Backdrop", "find_backdrop", "normalize_colors"]
 
@@ -31,29 +32,14 @@ class Backdrop(NamedTuple):
     is_seen: np.ndarray
 
 
-def find_backdrop(
-    frames: np.ndarray,
-    covered: np.ndarray,
-    motion: SceneMotion,
-    wanted: np.ndarray,
-    box: tuple[slice, slice],
-    white: float,
-) -> Backdrop:
-    """Collect the background of a crop from other frames.
-
-    Args:
-        frames: (T, H, W, 3) frames.
-        covered: (T, H, W) bool masks of the objects with a margin.
-        motion: Motion of the background from the crop's frame.
-        wanted: (h, w) bool mask of the pixels to look up.
-        box: Rows and columns of the crop in its frame.
-        white: Value of the brightest colors.
-    """
+def find_backdrop(views: Sequence[View], wanted: np.ndarray, white: float) -> Backdrop:
+    """Collect the pixels `wanted` (h, w) from views, nearest first, relative to `white`."""
+    images = np.array([view.render(cv2.INTER_LINEAR) for view in views])
+    shown = np.array([view.window.to_pixels(view.valid) & wanted for view in views])
     colors = np.full((*wanted.shape, 3), np.nan, np.float32)
     variance = np.zeros(wanted.shape, np.float32)
-    arrays = as_input(frames), as_input(covered), motion.sources, motion.matrices, as_input(wanted)
-    _collect(*arrays, box[0].start, box[1].start, colors, variance)
-    is_seen = np.isfinite(colors.sum(-1) + variance)
+    _collect(as_input(images), as_input(shown), colors, variance)
+    is_seen = np.isfinite(colors[..., 0] + variance)
     variance = np.where(is_seen, variance / white**2, 0).clip(max=MAX_BRIGHTNESS**2)
     return Backdrop(normalize_colors(colors, white), variance, is_seen)
 
@@ -63,56 +49,23 @@ def normalize_colors(image: np.ndarray, white: float) -> np.ndarray:
     return np.nan_to_num(image.astype(np.float32) / white).clip(-1, MAX_BRIGHTNESS)
 
 
-@inline_kernel
-def _sample_scene(
-    frames: np.ndarray,
-    covered: np.ndarray,
-    s: int,
-    matrix: np.ndarray,
-    row: int,
-    column: int,
-    color: np.ndarray,
-) -> bool:
-    """Return whether frame `s` shows the scene at a pixel, and if so, write its color (3,)."""
-    depth = matrix[2, 0] * column + matrix[2, 1] * row + matrix[2, 2]
-    x = (matrix[0, 0] * column + matrix[0, 1] * row + matrix[0, 2]) / depth
-    y = (matrix[1, 0] * column + matrix[1, 1] * row + matrix[1, 2]) / depth
-    if not (0 <= x < frames.shape[2] - 1 and 0 <= y < frames.shape[1] - 1):
-        return False
-    if covered[s, int(y), int(x)]:
-        return False
-    color[0], color[1], color[2] = sample_color(frames[s], x + 0.5, y + 0.5)
-    return True
-
-
 @kernel
 def _collect(
-    frames: np.ndarray,
-    covered: np.ndarray,
-    sources: np.ndarray,
-    matrices: np.ndarray,
-    wanted: np.ndarray,
-    top: int,
-    left: int,
-    colors: np.ndarray,
-    variance: np.ndarray,
+    images: np.ndarray, shown: np.ndarray, colors: np.ndarray, variance: np.ndarray
 ) -> None:
-    color = np.empty(3, np.float32)
     ranked = np.empty((3, MAX_SAMPLES), np.float32)
-    for i in range(wanted.shape[0]):
-        for j in range(wanted.shape[1]):
+    for i in range(shown.shape[1]):
+        for j in range(shown.shape[2]):
             count = 0
-            for k in range(len(sources) if wanted[i, j] else 0):
-                if not _sample_scene(
-                    frames, covered, sources[k], matrices[k], top + i, left + j, color
-                ):
+            for k in range(len(images)):
+                if not shown[k, i, j]:
                     continue
                 for c in range(3):
                     n = count
-                    while n and ranked[c, n - 1] > color[c]:
+                    while n and ranked[c, n - 1] > images[k, i, j, c]:
                         ranked[c, n] = ranked[c, n - 1]
                         n -= 1
-                    ranked[c, n] = color[c]
+                    ranked[c, n] = images[k, i, j, c]
                 count += 1
                 if count == MAX_SAMPLES:
                     break

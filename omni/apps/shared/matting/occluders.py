@@ -186,14 +186,14 @@ class _Patch(NamedTuple):
             frame = as_input(frames[s])
             radius = round(self.scale * (MAX_ACCELERATION_PX if shifts else MAX_SPEED_PX))
             y, x = shift + velocity
-            is_found, *change = _search(frame, *self.inside, *self.ring, y, x, radius)
+            is_found, *change = _search(frame, self.inside, self.ring, y, x, radius)
             velocity = velocity + change
             shift = shift + velocity
             points = self.inside.points + shift
             if not is_found or (points < 0).any() or (points >= frame.shape[:2]).any():
                 break
             shifts.append(shift)
-            remaining = _count_alike(frame, *self.neighbors, shift[0], shift[1], NUM_SAMPLES // 2)
+            remaining = _count_matches(frame, self.neighbors, *shift, True, NUM_SAMPLES // 2)
             num_free = 0 if remaining or covered[s][*points.T].mean() > 0.25 else num_free + 1
             if num_free == MIN_FREE_FRAMES:
                 return shifts, True
@@ -201,53 +201,39 @@ class _Patch(NamedTuple):
 
 
 @kernel
-def _count_alike(
-    frame: np.ndarray,
-    points: np.ndarray,
-    colors: np.ndarray,
-    tolerance: np.ndarray,
-    dy: int,
-    dx: int,
-    max_misses: int,
+def _count_matches(
+    frame: np.ndarray, samples: _Samples, dy: int, dx: int, alike: bool, max_misses: int
 ) -> int:
-    """Count the shifted `_Samples` that have their color, or give up and return 0."""
+    """Count the shifted samples whose color is `alike` or not, or give up and return 0."""
+    points, colors, tolerance = samples
     misses = 0
     for n in range(len(points)):
         i = min(max(points[n, 0] + dy, 0), frame.shape[0] - 1)
         j = min(max(points[n, 1] + dx, 0), frame.shape[1] - 1)
+        is_alike = True
         for c in range(3):
-            if not abs(frame[i, j, c] - colors[n, c]) < tolerance[n]:
-                misses += 1
-                break
-        if misses > max_misses:
+            is_alike &= abs(frame[i, j, c] - colors[n, c]) < tolerance[n]
+        misses += is_alike != alike
+        # The samples are in random order, so many misses among the first are enough.
+        if misses > min(max_misses, 3 + 1.3 * n * max_misses / len(points)):
             return 0
     return len(points) - misses
 
 
 @kernel
 def _search(
-    frame: np.ndarray,
-    points: np.ndarray,
-    colors: np.ndarray,
-    tolerance: np.ndarray,
-    ring: np.ndarray,
-    ring_colors: np.ndarray,
-    ring_tolerance: np.ndarray,
-    y: int,
-    x: int,
-    radius: int,
+    frame: np.ndarray, inside: _Samples, ring: _Samples, y: int, x: int, radius: int
 ) -> tuple[bool, int, int]:
     """Return whether a patch is found near the shift (y, x), and the rows and columns to add."""
-    size = len(points)
+    size = len(inside.points)
     best = 0.0
     best_y = best_x = 0
     for dy in range(-radius, radius + 1):
         for dx in range(-radius, radius + 1):
-            inside = _count_alike(frame, points, colors, tolerance, y + dy, x + dx, size // 4)
-            if inside == 0:
+            kept = _count_matches(frame, inside, y + dy, x + dx, True, size // 4)
+            if kept == 0:
                 continue
-            alike = _count_alike(frame, ring, ring_colors, ring_tolerance, y + dy, x + dx, size)
-            match = inside * (size - alike) / size**2
+            match = kept * _count_matches(frame, ring, y + dy, x + dx, False, size // 3) / size**2
             # All positions along a post match, and then it keeps its speed.
             score = match - 0.05 * (abs(dy) + abs(dx)) / radius
             if match >= MIN_MATCH and score > best:

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 
-import cv2
 import numpy as np
 
 from omni.apps.shared.masks.outline import reshape_matte
@@ -10,8 +9,11 @@ from omni.apps.shared.matting.alpha import solve_alpha
 from omni.apps.shared.matting.backdrop import find_backdrop, normalize_colors
 from omni.apps.shared.matting.band import INNER_PX
 from omni.apps.shared.matting.occluders import find_occluders
-from omni.apps.shared.matting.scene_motion import SceneTracks
 from omni.apps.shared.regions import DETAIL_SIDE_PX, list_labels, measure_distance
+from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.tracks import CornerTracks
+from omni.apps.shared.views.view import Window
 from omni.geometry.labels import dilate, find_bounding_box
 from omni.io.video.source import VideoSource
 from omni.runtime.spooling import spool_frames
@@ -28,6 +30,9 @@ MIN_SCALE = 0.4
 
 COVER_MARGIN_PX = 6
 """Distance from a mask within which another frame may still show the object."""
+
+SOURCE_GAPS = (1, 2, 3, 5, 8, 12, 17, 24)
+"""Frame offsets of the sources of the backdrop, in both directions."""
 
 REACH_PX = 48
 """Distance from a mask up to which blurred limbs are looked for."""
@@ -76,7 +81,8 @@ class Matter:
         self._scale = _measure_scale(frames.shape[1:3])
         # A frame without masks may show the objects all the same.
         self._is_masked = np.array([mask.any() for mask in covered])
-        self._tracks = SceneTracks(zip(map(_to_gray, frames), covered, strict=True))
+        footage = Footage(frames, covered.__getitem__, np.zeros(len(frames), int), margin_px=0)
+        self._aligner = Aligner(CornerTracks(footage))  # mattes need no run
 
     def matte(self, t: int, labels: np.ndarray) -> Mattes:
         """Return the mattes of the objects in frame `t`, which has the (H, W) uint8 labels."""
@@ -95,15 +101,20 @@ class Matter:
     def _matte_object(self, t: int, labels: np.ndarray, label: int) -> np.ndarray:
         frames = self._frames
         reach = REACH_PX * self._scale
-        box = find_bounding_box(labels == label, round(reach))
+        footage = self._aligner.footage
+        cells = footage.to_cells(labels == label) > 0
+        window = Window(footage, t, find_bounding_box(cells, round(reach / footage.cell_px)))
+        box = window.pixel_box
         mask = labels[box] == label
         white = _measure_white(frames[t][box])
         image = normalize_colors(frames[t][box], white)
         backdrop = None
-        if motion := self._tracks.find_motion(t, box, self._is_masked):
+        sources = [s for s in footage.list_neighbors(t, SOURCE_GAPS) if self._is_masked[s]]
+        rim = ~window.known & dilate(window.known, 2 * INNER_PX * self._scale / footage.cell_px)
+        if views := self._aligner.by_depth(window, sources, rim):
             # Other objects are not part of the backdrop.
-            wanted = (measure_distance(mask) <= reach) & (mask | (labels[box] == 0))
-            backdrop = find_backdrop(frames, self._covered, motion, wanted, box, white)
+            wanted = (measure_distance(mask, exact=False) <= reach) & (mask | (labels[box] == 0))
+            backdrop = find_backdrop(views, wanted, white)
         span = self._find_masked_span(t)
         occluders = find_occluders(frames, self._covered, t, span, mask, box, white, self._scale)
         alpha = np.zeros(labels.shape, np.float32)
@@ -126,13 +137,3 @@ def _measure_white(image: np.ndarray) -> float:
     values = np.nan_to_num(image[::4, ::4].astype(np.float32), posinf=0, neginf=0)
     darkest = 1e-4 if image.dtype.kind == "f" else 64.0  # below it, rounding outweighs the noise
     return max(float(np.percentile(values, 99)), darkest)
-
-
-def _to_gray(frame: np.ndarray) -> np.ndarray:
-    """Convert a frame in its native values to an (H, W) uint8 image for tracking."""
-    if frame.dtype == np.uint8:
-        return cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY)
-    gray = cv2.cvtColor(normalize_colors(frame, _measure_white(frame)), cv2.COLOR_RGB2GRAY).clip(
-        0, 1
-    )
-    return (255 * (np.sqrt(gray) if frame.dtype.kind == "f" else gray)).astype(np.uint8)

@@ -9,6 +9,7 @@ import pytest
 from commands import run_cli
 from footage import SIZE, ffmpeg, linear, pan, write_plate
 from PIL import Image
+from riders import make_flow
 
 import omni
 from omni.apps.layers import layers
@@ -20,6 +21,7 @@ from omni.apps.layers.object_surfaces import (
 from omni.apps.masks import propagate
 from omni.apps.remove import add_shadows
 from omni.apps.shared.masks.shadows import ShadowDetector
+from omni.apps.shared.views.aligner import Aligner
 from omni.field.motion import MotionField
 from omni.pipeline.optimize import preprocess_video
 
@@ -146,24 +148,23 @@ def test_the_order_follows_the_depths_of_the_field(run, monkeypatch):
     assert find_order() == expected[::-1]
 
 
-@pytest.mark.parametrize("fitted", [pytest.param(True, marks=pytest.mark.slow), False])
-def test_the_shadow_is_found_and_given_to_its_object(run, fitted):
-    found = add_shadows(run if fitted else run.without_fit(), dict(enumerate(LABELS)))
+def test_the_shadow_is_found_and_given_to_its_object(run, caplog):
+    found = add_shadows(run.without_fit(), dict(enumerate(LABELS)))
     added = np.array(list(found.values())) * (LABELS == 0)
     for labels, shadow in zip(added, SHADOWS, strict=True):
         assert (labels[shadow] == 5).mean() > 0.95
         assert (labels > 0).sum() < 1.6 * shadow.sum()  # with a margin of 2 px
-    assert not (added == 2).any()
+    assert not (added == 2).any() and "shadow" not in caplog.text
 
 
 def test_a_detached_shadow_is_kept_and_a_passing_dark_region_is_not(run):
     masks, (detached, passing) = LABELS == 5, np.zeros((2, *LABELS.shape), bool)
     detached[:, 46:] = SHADOWS[:, 46:]
     passing[:5, 10:20, 54:70] = True
-    detector = ShadowDetector(
-        run.store, run.scene.flow_graph, run.optional_field, dict(enumerate(masks)), masks
-    )
-    found = np.array(list(detector.link_candidates(dict(enumerate(detached | passing))).values()))
+    aligner = Aligner(make_flow(FRAMES, masks, run.scene.flow_graph))
+    candidates = dict(enumerate((detached | passing).view(np.uint8)))
+    linked = ShadowDetector(aligner, dict(enumerate(masks))).link_candidates(candidates)
+    found = np.array(list(linked.values()))
     assert found[detached].all() and not found[passing].any()
 
 
@@ -199,7 +200,7 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
         assert str(image.nativespec().format) == ("uint16" if kind == "uint16" else "float")
         colors, alpha = np.dsplit(image.get_pixels(), [3])
         result = colors * (alpha if manifest["alpha"] == "straight" else 1) + (1 - alpha) * result
-    assert_psnr(result, expected[1], 45, expected.max())
+    assert_psnr(result, expected[1], 50, expected.max())
 
 
 @pytest.mark.parametrize("encoding", ["libx264 -pix_fmt yuv420p", "png -pix_fmt rgba"])

@@ -1,5 +1,6 @@
 """Painting a run. In `plate_run`, a 30 px square moves by (3, 1) per frame."""
 
+import re
 from dataclasses import replace
 
 import numpy as np
@@ -56,7 +57,7 @@ def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch,
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255
     paint_frames(plate_run, {0: image})
-    assert "1002-1008" in caplog.text
+    assert "the worst of 7 frames" in caplog.text
 
 
 def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames, tmp_path):
@@ -105,3 +106,21 @@ def test_unpainted_shot_is_rejected_before_tracking(tmp_path):
 def test_invalid_paint_array_is_rejected(plate_run, images, fact):
     with pytest.raises(OmniError, match=fact):
         paint_frames(plate_run, images)
+
+
+def test_each_rigid_patch_is_exported_as_a_corner_pin(plate_run, tmp_path):
+    layer = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
+    layer[26:44, 46:64] = layer[66:86, 24:48] = 255
+    Image.fromarray(layer).save(image := tmp_path / "shot.1001.png")
+    paint(plate_run.folder, tmp_path / "pin.nk", image=image, rigid=True)
+    found = {}
+    for node in (tmp_path / "pin.nk").read_text().split("push 0"):
+        start = tuple(map(float, re.search(r"from1 {(\S+) (\S+)}", node).groups()))
+        curves = re.search(r"to1 {{curve x1001 (.*)} {curve x1001 (.*)}}", node).groups()
+        found[start] = np.array([curve.split() for curve in curves], float).T - start
+    for start, velocity in ((46, HEIGHT - 44), (3, -1)), ((24, HEIGHT - 86), (-2, 1)):
+        np.testing.assert_allclose(found[start], np.outer(range(8), velocity), atol=0.7)
+    with pytest.raises(OmniError, match="--rigid"):
+        paint(plate_run.folder, tmp_path / "pin.nk", image=image)
+    with pytest.raises(OmniError, match="--layer"):
+        paint(plate_run.folder, tmp_path / "pin.nk", image=image, rigid=True, layer=True)

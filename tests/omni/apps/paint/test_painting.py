@@ -184,4 +184,6 @@ def test_frames_with_unreliable_tracks_are_reported(plate_run, caplog):
     surface.confidence[3] = 0.1
     painter._surfaces[0] = [replace(surface, jumps=np.arange(8) == 6)]
     list(painter.render_video())
-    assert "unreliably" in caplog.messages[-1] and caplog.messages[-1].endswith(": 1004, 1007")
+    assert (
+        "unreliably" in caplog.messages[-1] and "2 frames: 1004 (100%), 1007" in caplog.messages[-1]
+    )

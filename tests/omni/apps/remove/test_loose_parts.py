@@ -17,10 +17,11 @@ HAIR = np.s_[26:31, 35:42]
     [
         (HAIR, BLUE, 3, True),
         (HAIR, (230, 180, 20), 3, False),
+        (np.s_[26:31, 30:35], BLUE, 3, True),
         (np.s_[26:31, 10:42], BLUE, 3, False),
         (np.s_[26:31, 50:57], BLUE, 0, False),
     ],
-    ids=["hair", "fingers of another color", "a long arm", "a static sign"],
+    ids=["hair", "fingers of another color", "a piece apart", "a long arm", "a static sign"],
 )
 def test_only_loose_parts_are_added(box, color, speed, is_added):
     frames, horse, rider, flow = make_scene()

@@ -6,6 +6,7 @@ import re
 import cv2
 import numpy as np
 import pytest
+from camera_motion import from_shifts
 from footage import SIZE
 from PIL import Image
 
@@ -14,6 +15,7 @@ from omni.apps.stabilize import Transforms, estimate_transforms, stabilize, stab
 from omni.cli.main import main
 from omni.errors import OmniError
 from omni.geometry.coords import length
+from omni.io.video.source import open_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.queries import object_queries
@@ -136,3 +138,35 @@ def test_the_command_locks_the_background_and_says_where_the_borders_come_from(
     main(["stabilize", str(plate_run.folder), "-o", str(tmp_path / "s.####.png")])
     copied, guessed, unfilled = map(float, re.findall(r"([\d.]+) %", capsys.readouterr().out))
     assert copied + guessed + unfilled == pytest.approx(9, abs=0.5) and copied > 8
+
+
+def test_empty_borders_are_transparent_on_a_canvas_that_holds_every_frame(
+    plate_run, tmp_path, capsys
+):
+    command = ["stabilize", str(plate_run.folder), "--model", "translation", "--expand"]
+    main([*command, "--no-fill", "-o", str(tmp_path / "s.####.png")])
+    images = np.array([Image.open(path) for path in sorted(tmp_path.iterdir())])
+    _, height, width, _ = images.shape
+    assert f"{width} x {height} pixels" in capsys.readouterr().out
+    np.testing.assert_allclose((height, width), (96 + 7, 128 + 14), atol=2)
+    assert ((images[..., 3] == 255).sum((1, 2)) == 96 * 128).all()
+    assert not images[0, -5:].any() and not images[7, :5].any()
+    main([*command, "-o", str(tmp_path / "filled.mp4")])
+    video = open_video(tmp_path / "filled.mp4")
+    assert video.size == (height, width) and next(iter(video))[-5:, 20:].min() > 0
+    main([*command, "-o", str(tmp_path / "pin.nk")])
+    top = float(re.search(r"to4 {{.*} {curve x1001 (\S+)", (tmp_path / "pin.nk").read_text())[1])
+    assert top == pytest.approx(height, abs=1)
+
+
+def test_the_zoom_is_reported(plate_run, tmp_path, capsys):
+    main(["stabilize", str(plate_run.folder), "-o", str(tmp_path / "t.csv"), "--crop"])
+    zoom = float(re.findall(r"zoomed in by ([\d.]+) %", capsys.readouterr().out)[-1])
+    assert zoom == pytest.approx(100 * (64 / 50 - 1), abs=3)
+    with pytest.raises(OmniError, match="--expand"):
+        stabilize(plate_run.folder, tmp_path / "t.csv", crop=True, expand=True)
+
+
+def test_a_canvas_that_would_be_huge_is_refused():
+    with pytest.raises(OmniError, match="25 times"):
+        from_shifts([(0, 0), (900, 700)]).expand(SIZE)

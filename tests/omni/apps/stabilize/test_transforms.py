@@ -2,11 +2,10 @@
 
 import numpy as np
 import pytest
-from camera_motion import from_matrices, from_shifts, make_roll
+from camera_motion import from_matrices, from_shifts, make_filler, make_roll
 from footage import SIZE
 
 from omni.apps.stabilize import Transforms
-from omni.apps.stabilize.border_fill import BorderFiller
 
 
 def test_smoothing_keeps_the_pan_and_removes_shake():
@@ -36,8 +35,6 @@ def test_smoothing_cropping_filling_and_interpolation_stop_at_cuts():
     np.testing.assert_allclose(
         both.crop((48, 64)).output_matrices[2:4, 0, 0], [1, 4 / 3], rtol=0.03
     )
-    assert (
-        BorderFiller(np.ones((6, 48, 64, 3), np.uint8), both, both).render(3).unfilled[:, :8].all()
-    )
+    assert make_filler(np.ones((6, 48, 64, 3), np.uint8), both).render(3).unfilled[:, :8].all()
     assert Transforms.join({}, both.shots).apply(np.ones((6, 2))).tolist() == [[1, 1]] * 6
     assert both.apply(np.zeros((2, 2)), np.array([2.25, 2.75]))[:, 0].tolist() == [0, 8]

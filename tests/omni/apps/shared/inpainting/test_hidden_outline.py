@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from riders import HORSE, NUM_FRAMES, REGION, RIDER, make_scene
+from riders import HORSE, RIDER, make_flow, make_scene
 
 from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.inpainter import Inpainter
@@ -14,7 +14,7 @@ LEG = np.s_[54:66, 43:53]
 def remove_rider(t, is_labeled, rider_speed=3):
     frames, horse, rider, flow = make_scene(rider_speed)
     labels = [lambda t: (horse[t] | rider[t]).view(np.uint8)] * is_labeled
-    inpainter = Inpainter(frames, rider, REGION, flow, None, np.zeros(NUM_FRAMES), labels)
+    inpainter = Inpainter(make_flow(frames, rider, flow), labels)
     result = inpainter.inpaint(t)
     is_red = result.image[..., 0].astype(int) - result.image[..., 1] > 60
     return (np.roll(mask, -3 * t, 1) for mask in (is_red, result.unseen))

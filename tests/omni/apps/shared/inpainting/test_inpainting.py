@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import cv2
 import numpy as np
 import pytest
-from simulated.devices import simulated
+from riders import make_flow
 
 import omni
 from omni.apps.remove import inpaint_frames
@@ -16,9 +16,7 @@ from omni.apps.shared.inpainting.blur import match_blur
 from omni.apps.shared.inpainting.inpainter import Inpainter, find_extra_sources
 from omni.apps.shared.inpainting.seam import blend_seam
 from omni.apps.shared.inpainting.spatial import inpaint_spatial, synthesize_texture
-from omni.field.model.plane_coupling import PlaneCoupling
 from omni.geometry.labels import dilate
-from omni.storage.store import Store
 from tests.footage import pan
 
 
@@ -33,11 +31,10 @@ def make_masks(frames, box, shape=(8, 96, 128)):
     return masks
 
 
-def make_inpainter(run, truth, masks, shots=None, **changes):
+def make_inpainter(run, truth, masks, shots=None, region=None):
     """Black out the masks, which the run knows nothing about."""
-    motion = {"region": run.store.region, "flow_graph": run.scene.flow_graph, "field": run.field}
-    shots = run.store.shots if shots is None else shots
-    return Inpainter(truth * ~masks[..., None], masks, shots=shots, **motion | changes)
+    frames = truth * ~masks[..., None]
+    return Inpainter(make_flow(frames, masks, run.scene.flow_graph, region, shots))
 
 
 def measure_error(image, truth, mask):
@@ -52,7 +49,6 @@ def test_a_moving_object_behind_the_mask_is_completed(plate_run, truth, dtype, s
     result = make_inpainter(plate_run, frames, masks).inpaint(3)
     assert result.image.dtype == dtype
     assert measure_error(result.image, frames[3], masks[3]) < 4 * scale
-    assert result.by_flow[masks[3]].mean() < 0.5
     outside = ~dilate(masks[3], 1)
     np.testing.assert_array_equal(result.image[outside], frames[3][outside])
 
@@ -84,38 +80,27 @@ def test_a_full_temporary_folder_is_reported(plate_run, monkeypatch):
         next(inpaint_frames(plate_run, {0: np.eye(96, 128)}))
 
 
-def test_flow_replaces_a_missing_fit(plate_run, truth):
-    masks = make_masks([3], np.s_[32:44, 58:70])
-    result = make_inpainter(plate_run, truth, masks, field=None).inpaint(3)
-    assert measure_error(result.image, truth[3], masks[3]) < 4
-    assert result.by_flow[masks[3]].all()
-
-
-def test_frames_that_the_field_explains_badly_are_reported(plate_run, caplog):
-    run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
-    (planes,) = (module for module in run.field.modules() if isinstance(module, PlaneCoupling))
-    planes.motion[3, :, 2] += 8  # the horizontal shift of every band
-    list(inpaint_frames(run, {3: mask}))
-    assert "optical flow" in caplog.messages[-1] and ": 1004 (" in caplog.messages[-1]
+def test_a_static_background_needs_neither_a_fit_nor_flow(plate_run, truth):
+    mask = make_masks([3], np.s_[68:84, 20:40])[3]
+    (result,) = inpaint_frames(plate_run.without_fit(), {3: mask}, frames=[3])
+    assert measure_error(result.image, truth[3], mask) < 1 and not result.by_flow.any()
 
 
 def test_frames_that_are_mostly_synthesized_are_reported(plate_run, caplog):
     masks = make_masks(range(8), np.s_[66:, :70])
     masks[0, :20, 40:70] = True  # other frames reveal this part
     list(inpaint_frames(plate_run, dict(enumerate(masks)), frames=[0, 3]))
-    assert re.search(r"synthesized.*1001, 1004 \(worst\D*1004", caplog.text)
+    assert re.search(r"synthesized.*worst of 2 frames: 1004 \(\d+%\), 1001", caplog.text)
 
 
-def test_a_region_of_a_larger_video_is_filled_at_full_resolution(plate_run, truth, monkeypatch):
+def test_a_region_of_a_larger_video_is_filled_at_full_resolution(plate_run, truth):
     large = np.stack([cv2.resize(frame, None, fx=4, fy=4) for frame in truth])
     large = np.pad(large, [(0, 0), (31, 0), (51, 0), (0, 0)])
     region = replace(plate_run.store.region, video=(415, 563), corner=(51, 31), extent=(384, 512))
     masks = make_masks([3], np.s_[160:210, 280:330], large.shape[:3])
     masks[3, -20:, -20:] = masks[3, :9, :9] = True
     inpainter = make_inpainter(plate_run, large, masks, region=region)
-    monkeypatch.setattr(Store, "region", region)  # for the field
     result = inpainter.inpaint(3)
-    assert result.by_flow[160:210, 280:330].mean() < 0.5
     assert measure_error(result.image, large[3], masks[3]) < 4
 
 
@@ -125,13 +110,12 @@ def test_other_shots_are_not_copied(plate_run, truth):
     assert result.unseen[masks[0]].all() and result.image[masks[0]].any(-1).all()
 
 
-@pytest.mark.parametrize("changes", [{}, {"field": None}])
 @pytest.mark.slow
-def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth, changes):
+def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth):
     masks = make_masks(slice(None), np.s_[12:64, 32:98])
-    inpainter = make_inpainter(plate_run, truth, masks, **changes)
+    inpainter = make_inpainter(plate_run, truth, masks)
     results = [inpainter.inpaint(t) for t in range(8)]
-    alone = make_inpainter(plate_run, truth, masks, **changes).inpaint(5)
+    alone = make_inpainter(plate_run, truth, masks).inpaint(5)
     np.testing.assert_array_equal(alone.image, results[5].image)
     center = np.s_[28:48, 54:76]
     assert alone.unseen[center].all()
@@ -153,31 +137,14 @@ def test_the_motion_of_a_distant_object_does_not_reveal_the_background(plate_run
 def test_a_fully_masked_frame_is_filled(plate_run, truth):
     masks = make_masks([3], np.s_[:, :])
     result = make_inpainter(plate_run, truth, masks).inpaint(3)
-    assert measure_error(result.image, truth[3], masks[3]) < measure_error(*truth[2:4], masks[3])
+    # Nothing aligns the neighbors, so one is taken whole: their mean would show everything twice.
+    assert min(measure_error(result.image, truth[s], masks[3]) for s in (2, 4)) < 1
 
 
-@pytest.mark.slow
-def test_sources_beyond_the_window_are_found(plate_run, truth, tmp_path):
-    settings = ["data.resolution=0", "model.window=4", "output.grid=24"]
-    settings += ["optim.warm_start_steps=20", "optim.steps=10"]
-    run = omni.optimize(
-        plate_run.folder.parent / "plate", tmp_path / "run", config="cpu", overrides=settings
-    )
-    assert len(run.field.list_volumes()) > 1
+def test_a_distant_frame_reveals_the_background(plate_run, truth):
     masks = make_masks(slice(1, None), np.s_[66:84, 20:50])
-    result = make_inpainter(run, truth, masks).inpaint(7)
+    result = make_inpainter(plate_run, truth, masks).inpaint(7)
     assert measure_error(result.image, truth[7], masks[7]) < 4
-
-
-@pytest.mark.slow
-@pytest.mark.simulated
-def test_removal_runs_on_a_simulated_cuda_device(plate_run, truth):
-    mask = make_masks([3], np.s_[40:64, 66:92])[3]
-    with simulated():
-        (result,) = inpaint_frames(
-            omni.load(plate_run.folder, device="cuda:1"), {3: mask}, frames=[3]
-        )
-    assert measure_error(result.image, truth[3], mask) < 4
 
 
 def test_the_margin_removes_a_soft_edge_but_spares_a_post():

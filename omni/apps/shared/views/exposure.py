@@ -1,10 +1,12 @@
 """Estimate how exposure and white balance differ between two views of a scene."""
 
+import cv2
 import numpy as np
 
+from omni.apps.shared.regions import spread
 from omni.geometry.robust import geman_mcclure
 
-__all__ = ["estimate_gain"]
+__all__ = ["estimate_gain", "estimate_shading"]
 
 MIN_SAMPLES = 16
 """Number of pairs of colors below which the views count as equally exposed."""
@@ -20,6 +22,12 @@ MIN_RESIDUAL = 0.01
 
 NUM_ITERATIONS = 3
 """Number of reweighting steps."""
+
+BLACK_FRACTION = 0.2
+"""Fraction of the contrast that is added to colors, which limits the noise in their ratios."""
+
+MAX_SHADING = 0.3
+"""Logarithm of a ratio that suggests another surface or a shadow."""
 
 
 def estimate_gain(source: np.ndarray, target: np.ndarray) -> np.ndarray:
@@ -42,3 +50,19 @@ def estimate_gain(source: np.ndarray, target: np.ndarray) -> np.ndarray:
         weight = geman_mcclure(residual, OUTLIER_FACTOR * max(np.median(residual), MIN_RESIDUAL))
         gain = (weight @ target) / (weight @ source)
     return gain.clip(1 / MAX_GAIN, MAX_GAIN).astype(np.float32)
+
+
+def estimate_shading(
+    source: np.ndarray, target: np.ndarray, compared: np.ndarray, contrast: float, extent: int
+) -> np.ndarray:
+    """Return the smooth factors (R, C, 3) that turn an image into an aligned one.
+
+    They vary over `extent` cells, and are interpolated from those that are `compared` (R, C).
+    """
+    step = min(extent // 4, *compared.shape)
+    coarse = np.s_[step // 2 :: step, step // 2 :: step]
+    black = BLACK_FRACTION * contrast
+    ratio = np.log((target[coarse].clip(0) + black) / (source[coarse].clip(0) + black))
+    size = np.maximum.reduce(cv2.split(np.abs(ratio)))
+    ratio = spread(ratio, compared[coarse] * geman_mcclure(size, MAX_SHADING), 2)
+    return cv2.resize(np.exp(ratio.clip(-MAX_SHADING, MAX_SHADING)), compared.shape[::-1])

@@ -1,0 +1,84 @@
+"""The masked video on the grid of cells on which frames are aligned and compared."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, lru_cache
+
+import cv2
+import numpy as np
+
+from omni.apps.shared.regions import DETAIL_SIDE_PX, find_center
+from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
+from omni.geometry.labels import dilate
+
+__all__ = ["CACHED_FRAMES", "Footage", "Images"]
+
+Images = Sequence[np.ndarray] | Mapping[int, np.ndarray] | np.ndarray
+
+MASK_MARGIN_PX = 4
+"""Mask dilation that covers the soft edge of the object, at a frame height of `DETAIL_SIDE_PX`."""
+
+CACHED_FRAMES = 100
+"""Number of frames whose cells are kept in memory. It covers the regular sources of a frame."""
+
+
+class Footage:
+    """Frames (H, W, 3), a function for the mask (H, W) to leave out of each, and their shots (T,).
+
+    Attributes:
+        cell_px: Side length of a cell.
+        margin_px: Radius by which the masks are dilated. The default covers soft edges.
+        size: Number of cells (h, w).
+        grid: (h, w, 2) centers of the cells.
+        get_colors: Function that returns the mean colors (h, w, 3) of a frame's cells.
+        get_center: Function that returns the center (2,) of a frame's masks, or NaN.
+    """
+
+    def __init__(
+        self,
+        frames: Images,
+        masks: Callable[[int], np.ndarray],
+        shots: np.ndarray,
+        margin_px: int | None = None,
+    ):
+        self.frames = frames
+        self.masks = masks
+        self.shots = shots
+        height, width, _ = frames[0].shape
+        self.cell_px = round(tolerance_scale((height, width)))
+        usual = max(1, round(MASK_MARGIN_PX * height / DETAIL_SIDE_PX))
+        self.margin_px = usual if margin_px is None else margin_px
+        self.size = -(-height // self.cell_px), -(-width // self.cell_px)
+        self.grid = pixel_centers(self.size)
+        self.get_colors = lru_cache(CACHED_FRAMES)(lambda t: self.to_cells(frames[t]))
+        self.get_center = cache(lambda t: find_center(self.get_masked(t)))
+        self._get_masked_bits = cache(
+            lambda t: np.packbits(self.to_cells(dilate(masks(t), self.margin_px)) > 0, axis=1)
+        )
+
+    def get_masked(self, t: int) -> np.ndarray:
+        """Mark the cells (h, w) that the dilated mask of frame `t` touches."""
+        return np.unpackbits(self._get_masked_bits(t), axis=1, count=self.size[1]).view(bool)
+
+    def to_cells(self, image: np.ndarray) -> np.ndarray:
+        """Average an image (H, W, ...) to finite float32 cells (h, w, ...)."""
+        below, right = (-side % self.cell_px for side in image.shape[:2])
+        image = cv2.copyMakeBorder(
+            image.astype(np.float32), 0, below, 0, right, cv2.BORDER_REPLICATE
+        )
+        cells = cv2.resize(image, self.size[::-1], interpolation=cv2.INTER_AREA)
+        cells[~np.isfinite(cells)] = 0
+        return cells
+
+    def is_unmasked(self, t: int, xy: np.ndarray) -> np.ndarray:
+        """Test whether positions (R, C, 2) are inside frame `t` and outside its dilated mask."""
+        return remap_image(self.get_masked(t).view(np.uint8), xy, 1, cv2.INTER_NEAREST) == 0
+
+    def list_shot(self, t: int) -> list[int]:
+        """List the frames of the shot of frame `t`."""
+        return np.flatnonzero(self.shots == self.shots[t]).tolist()
+
+    def list_neighbors(self, t: int, gaps: Iterable[int]) -> list[int]:
+        """List the frames at `gaps` before and after frame `t`, or else at its shot's ends."""
+        shot = self.list_shot(t)
+        places = shot.index(t) + np.outer(list(gaps), (-1, 1)).ravel()
+        return [s for s in dict.fromkeys(np.take(shot, places, mode="clip").tolist()) if s != t]
