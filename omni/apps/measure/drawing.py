@@ -6,7 +6,7 @@ from itertools import product
 import cv2
 import numpy as np
 
-from omni.apps.measure.curves import POINT_COLORS, Columns, Curve
+from omni.apps.measure.plotting import POINT_COLORS, Columns, Curve
 from omni.geometry.coords import rescale
 from omni.io.tracks.api import Tracks
 from omni.viz.tracks import draw_tracks

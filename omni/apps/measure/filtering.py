@@ -1,13 +1,24 @@
-"""Zero-phase low-pass filtering of tracks whose frames may be unevenly spaced in time.
+"""Gap filling and zero-phase low-pass filtering of tracks whose frames may be unevenly spaced.
+
+Shapes: N points, T frames.
 
 Source: Winter, Biomechanics and Motor Control of Human Movement, 2009.
 """
 
 import numpy as np
+from numpy.polynomial import polynomial
 
 from omni.errors import OmniError
 
-__all__ = ["MIN_SEGMENT_FRAMES", "check_cutoff", "frame_interval", "impulse_response", "low_pass"]
+__all__ = [
+    "MIN_SEGMENT_FRAMES",
+    "check_cutoff",
+    "check_max_gap",
+    "fill_gaps",
+    "frame_interval",
+    "impulse_response",
+    "low_pass",
+]
 
 TWO_PASS_CUTOFF_RATIO = 0.802
 """Cutoff of a second-order Butterworth filter run forward and backward, relative to one pass."""
@@ -46,6 +57,56 @@ def check_cutoff(cutoff: float | None, times: np.ndarray, time_unit: str = "s") 
             f"between {MIN_CUTOFF_PER_FRAME / interval:.4g} and "
             f"{MAX_CUTOFF_PER_FRAME / interval:.4g} {unit}"
         )
+
+
+def check_max_gap(max_gap: int) -> None:
+    """Raise `OmniError` if the length of the longest interpolated gap is negative."""
+    if max_gap < 0:
+        raise OmniError(f"invalid --fill-gaps {max_gap}: give a number of frames, or 0 for none")
+
+
+def fill_gaps(
+    xy: np.ndarray, covariances: np.ndarray, times: np.ndarray, max_gap: int
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Close gaps with the cubic through two positions on either side, or through as many as exist.
+
+    Nothing is extrapolated. The error of a new position is that of the positions around the gap,
+    plus the distance of the cubic from a straight line: the more a path bends, the less is known.
+
+    Args:
+        xy: (N, T, 2) positions, NaN where unknown.
+        covariances: (N, T, 2, 2) covariances of their errors.
+        times: (T,) increasing timestamps.
+        max_gap: Length of the longest gap to close, in frames. Dropped frames count too.
+
+    Returns:
+        Copies of `xy` and `covariances` with the new positions, and the (N, T) mask of those.
+    """
+    xy = xy.copy()
+    covariances = covariances.copy()
+    interpolated = np.zeros(xy.shape[:2], bool)
+    times = times / frame_interval(times)
+    for k, is_known in enumerate(np.isfinite(xy).all(-1)):
+        known = np.flatnonzero(is_known)
+        for index in np.flatnonzero(np.diff(known) > 1):
+            start, end = known[index : index + 2]
+            duration = times[end] - times[start]
+            if max(end - start, round(duration)) > max_gap + 1:
+                continue
+            gap = np.arange(start + 1, end)
+            nodes = np.intersect1d(known, [start - 1, start, end, end + 1])
+            phase = (times - times[start]) / duration
+            coefficients = polynomial.polyfit(phase[nodes], xy[k, nodes], len(nodes) - 1)
+            path = polynomial.polyval(phase[gap], coefficients).T
+            u = phase[gap, None]
+            line = (1 - u) * xy[k, start] + u * xy[k, end]
+            # An S-shaped path crosses the line in the middle, where the least is known.
+            bend = np.abs(path - line).max() * 4 * u * (1 - u)
+            ends = (1 - u[..., None]) * covariances[k, start] + u[..., None] * covariances[k, end]
+            xy[k, gap] = path
+            covariances[k, gap] = ends + bend[..., None] ** 2 * np.eye(2)
+            interpolated[k, gap] = True
+    return xy, covariances, interpolated
 
 
 def low_pass(
@@ -121,7 +182,7 @@ def _pad_signal(track: np.ndarray, fitted: int, margin: int, degree: int) -> np.
     ends = []
     for signal in (track[::-1], track):
         last = np.arange(-min(fitted, len(track)) + 1, 1)
-        curvature = np.polynomial.polynomial.polyfit(last, signal[last - 1], degree)[2]
+        curvature = polynomial.polyfit(last, signal[last - 1], degree)[2]
         ahead = np.arange(1, margin + 1)[:, None]
         ends.append(2 * signal[-1] - signal[-2 : -margin - 2 : -1] + 2 * curvature * ahead**2)
     return np.concatenate([ends[0][::-1], track, ends[1]])

@@ -14,11 +14,9 @@ import numpy as np
 
 from omni.apps.measure.calibration import calibrate
 from omni.apps.measure.centers import track_centers
-from omni.apps.measure.curves import Columns, list_curves
 from omni.apps.measure.drawing import draw_measurements
 from omni.apps.measure.dropped_frames import warn_about_dropped_frames
-from omni.apps.measure.filtering import MIN_SEGMENT_FRAMES, check_cutoff
-from omni.apps.measure.interpolation import check_max_gap, fill_gaps
+from omni.apps.measure.filtering import MIN_SEGMENT_FRAMES, check_cutoff, check_max_gap, fill_gaps
 from omni.apps.measure.kinematics import (
     NamedTracks,
     check_names,
@@ -26,7 +24,7 @@ from omni.apps.measure.kinematics import (
     name_rate_unit,
 )
 from omni.apps.measure.options import CenterOptions, KinematicsOptions
-from omni.apps.measure.plotting import plot_measurements
+from omni.apps.measure.plotting import Columns, list_curves, plot_measurements
 from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment
 from omni.apps.shared.masks.annotations import select_target
@@ -173,7 +171,7 @@ def measure_points(
         plot_measurements(out, columns, curves, times, time_unit)
     else:
         xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan)
-        shown = replace(tracks, tracks=fill_gaps(xy, tracks.covariance, times, max_gap).xy)
+        shown = replace(tracks, tracks=fill_gaps(xy, tracks.covariance, times, max_gap)[0])
         drawn = draw_measurements(iter(source), shown, names, columns, curves)
         write_preview(out, drawn, timeline.playback_fps, timeline.numbers)
     warn_about_dropped_frames(opened.store.frames, times, tracks, opened.store.load_or_compute)
