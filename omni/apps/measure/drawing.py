@@ -117,10 +117,8 @@ def draw_heatmap(
     fraction = ((values[known] - low) / max(high - low, 1e-12)).clip(0, 1)
     colors = _TURBO[np.rint(255 * fraction).astype(int)]
     layer = frame.copy()
-    corners = np.rint(positions[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5).astype(
-        int
-    )
-    for (start, end), color in zip(corners.tolist(), colors.tolist(), strict=True):
+    corners = np.rint(positions[known][:, None] + np.array([[-0.5], [0.5]]) * side - 0.5)
+    for (start, end), color in zip(corners.astype(int).tolist(), colors.tolist(), strict=True):
         cv2.rectangle(layer, start, end, color, cv2.FILLED)
     image = cv2.addWeighted(frame, 1 - HEATMAP_OPACITY, layer, HEATMAP_OPACITY, 0)
     return np.concatenate([image, _draw_colorbar(frame.shape[1], low, high, title)])

@@ -6,9 +6,8 @@ one step that is a multiple of the steps before and after it, or none at all.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
-from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -52,23 +51,12 @@ type Cache = Callable[..., Sequence[np.ndarray]]
 """`Store.load_or_compute` of the run that the frames belong to."""
 
 
-class _Step(NamedTuple):
-    """The flow (h, w, 2) from a frame to the next, and the mean change of their gray levels."""
-
-    flow: np.ndarray
-    change: float
-
-
 def warn_about_dropped_frames(
     frames: Iterable[np.ndarray], times: np.ndarray, tracks: Tracks, cache: Cache | None = None
 ) -> None:
-    """Warn if frames are missing by their timestamps, or by the motion of the video.
+    """Warn if frames are missing by their timestamps, or by the motion; see `find_uneven_steps`.
 
-    Args:
-        frames: T frames (h, w, 3), uint8 RGB.
-        times: (T,) increasing timestamps.
-        tracks: The measured points, which are `visible` where they are believed.
-        cache: Keeps what the frames show for the next call.
+    The `tracks` are the measured points, which are `visible` where they are believed.
     """
     format_frames = tracks.timeline.format_frames
     skips = np.flatnonzero(np.diff(times) > MIN_DROPPED_RATIO * frame_interval(times))
@@ -142,26 +130,22 @@ def _judge_steps(frames: Iterable[np.ndarray], intervals: np.ndarray) -> np.ndar
         steadily; and 1 where the frame hardly changes, or else 0.
     """
     verdicts = np.zeros((len(intervals), 2))
-    steps: deque[_Step] = deque(maxlen=3)
-    for last, step in enumerate(_measure_steps(frames)):
-        steps.append(step)
-        if len(steps) < 3:
+    # A run's own flow will not do: it skips to key frames.
+    estimator = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
+    flows: deque[np.ndarray] = deque(maxlen=3)
+    changes = []
+    for last, (first, second) in enumerate(pairwise(map(_convert_to_gray, frames))):
+        flows.append(estimator.calc(first, second, None))  # type: ignore[call-overload]
+        changes.append(cv2.absdiff(first, second).mean())
+        if len(flows) < 3:
             continue
         t = last - 1
-        motion = _follow_pixels([step.flow for step in steps]) / intervals[t - 1 : t + 2, None]
+        motion = _follow_pixels(flows) / intervals[t - 1 : t + 2, None]
         is_long = _find_long_steps(motion)
         is_steady = len(is_long) >= MIN_STEADY_FRACTION * len(motion)
-        is_repeated = steps[1].change < MAX_REPEATED_RATIO * min(steps[0].change, steps[2].change)
+        is_repeated = changes[t] < MAX_REPEATED_RATIO * min(changes[t - 1], changes[t + 1])
         verdicts[t] = is_long.mean() if is_steady else -1, is_repeated
     return verdicts
-
-
-def _measure_steps(frames: Iterable[np.ndarray]) -> Iterator[_Step]:
-    """Yield the T - 1 steps of frames. A run's own flow will not do: it skips to key frames."""
-    estimator = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
-    for first, second in pairwise(map(_convert_to_gray, frames)):
-        flow = estimator.calc(first, second, None)  # type: ignore[call-overload]
-        yield _Step(flow, float(cv2.absdiff(first, second).mean()))
 
 
 def _convert_to_gray(frame: np.ndarray) -> np.ndarray:

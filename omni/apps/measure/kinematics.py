@@ -124,16 +124,11 @@ def measure_kinematics(
     check_names(points.names, distances, angles, frequencies)
     check_cutoff(cutoff, points.times, points.time_unit)
     check_max_gap(max_gap)
-    never_visible = [
-        name
-        for name, visible in zip(points.names, points.visible, strict=True)
-        if not visible.any()
-    ]
-    if never_visible:
-        raise OmniError(
-            f"point {never_visible[0]} is not visible in any frame: move its query to a "
-            "visible position"
-        )
+    for name, visible in zip(points.names, points.visible, strict=True):
+        if not visible.any():
+            raise OmniError(
+                f"point {name} is not visible in any frame: move its query to a visible position"
+            )
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
     pixel_covariances = covariance(points.sigma, points.aspect, points.correlation)
     covariances = propagate_covariance(plane.locate, points.xy, pixel_covariances)
@@ -192,11 +187,8 @@ def check_names(
     for group, count in [*groups, *(([name], 1) for name in frequencies)]:
         unknown = [name for name in group if name not in names]
         if unknown or len(group) != count:
-            problem = (
-                f"the unknown point {unknown[0]}"
-                if unknown
-                else f"{len(group)} points, not {count}"
-            )
+            miscount = f"{len(group)} points, not {count}"
+            problem = f"the unknown point {unknown[0]}" if unknown else miscount
             raise OmniError(
                 f"{','.join(group)} has {problem}: choose {count} of {', '.join(names)}"
             )
@@ -225,10 +217,9 @@ def _estimate_motions(
     for k, position in enumerate(positions):
         if applied := cutoffs[k].max():
             removed = np.where(cutoffs[k, :, None] > 0, xy[k] - position, np.nan)
+            removed = _stack_derivatives(removed, times)
             noise = estimate_noise(raw[k], sigmas[k], times, shares[k])
-            errors[:, k] += estimate_removed_motion(
-                _stack_derivatives(removed, times), noise, times, applied
-            )
+            errors[:, k] += estimate_removed_motion(removed, noise, times, applied)
         derivatives = _stack_derivatives(position, times)
         yield _Motion(raw[k], derivatives, errors[:, k], cutoffs[k], interpolated[k])
 
@@ -267,9 +258,8 @@ def _tabulate_motion(motion: _Motion, unit: str, time_unit: str) -> dict[str, np
     heading = _normalize(velocity)
     normal = heading[:, ::-1] * (-1, 1)
     # An error of the heading turns the acceleration across the path into one along it.
-    heading_variance = (
-        _propagate_variance(normal, velocity_error) / length(velocity).clip(1e-12) ** 2
-    )
+    speed = length(velocity).clip(1e-12)
+    heading_variance = _propagate_variance(normal, velocity_error) / speed**2
     variance = _propagate_variance(heading, acceleration_error)
     variance += (acceleration * normal).sum(-1) ** 2 * heading_variance.clip(max=1)
     add("acceleration_along", 2, (acceleration * heading).sum(-1), np.sqrt(variance))
@@ -313,9 +303,8 @@ def _tabulate_angle(
     while it grows.
     """
     first, second = (motions[k].derivatives[0] - motions[1].derivatives[0] for k in (0, 2))
-    angle = np.arctan2(
-        first[:, 0] * second[:, 1] - first[:, 1] * second[:, 0], (first * second).sum(-1)
-    )
+    cross = first[:, 0] * second[:, 1] - first[:, 1] * second[:, 0]
+    angle = np.arctan2(cross, (first * second).sum(-1))
     # Gradients of the angle with respect to the three points.
     ends = [arm[:, ::-1] * (-1, 1) / (arm**2).sum(-1)[:, None] for arm in (first, second)]
     variance = np.zeros(len(times))

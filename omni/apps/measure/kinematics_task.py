@@ -73,14 +73,14 @@ def measure_points(
     still_path = None if still == "camera" else still
     for file in list_table_files(out):
         protect_inputs(file, run, queries, centers.masks, still_path, video)
-    is_sequence = out.suffix.lower() == ".png" and format_frame_path(out, 0) != out
-    is_table_or_plot = out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and not is_sequence
-    if not is_table_or_plot:
-        check_preview_path(out)
-    if out.suffix.lower() not in TABLE_SUFFIXES:
-        reject_options(
-            "only .csv and .parquet outputs hold frequencies", frequency=options.frequency
-        )
+    suffix = out.suffix.lower()
+    is_sequence = suffix == ".png" and format_frame_path(out, 0) != out
+    is_plot = suffix in PLOT_SUFFIXES and not is_sequence
+    if suffix not in TABLE_SUFFIXES:
+        if not is_plot:
+            check_preview_path(out)
+        reason = "only .csv and .parquet outputs hold frequencies"
+        reject_options(reason, frequency=options.frequency)
     fps = options.fps
     if fps is not None and not 0 < fps < np.inf:
         raise OmniError(f"invalid --fps {fps:g}: use a positive number")
@@ -102,7 +102,13 @@ def measure_points(
     # Validate the names, cutoff and calibration before the slow tracking.
 
     def name_all(labels: Sequence[int]) -> list[str]:
-        names = _choose_names(options.names, [*point_names, *(f"object{k}" for k in labels)])
+        defaults = [*point_names, *(f"object{k}" for k in labels)]
+        names = list(options.names or defaults)
+        if len(names) != len(defaults):
+            raise OmniError(
+                f"--names has {len(names)} names for {len(defaults)} points: give one name for "
+                "each point, and then one for each object"
+            )
         check_names(names, distances, angles, options.frequency)
         return names
 
@@ -164,10 +170,10 @@ def measure_points(
         columns[f"{name}_sigma_px"] = predicted.sigma[k]
     cutoffs = {name: columns[f"{name}_cutoff_{name_rate_unit(time_unit)}"][0] for name in names}
     curves = list_curves(names, distances, angles, calibrated_plane.unit, time_unit)
-    if out.suffix.lower() in TABLE_SUFFIXES:
+    if suffix in TABLE_SUFFIXES:
         time_columns = {"frame": timeline.numbers, "seconds": timeline.seconds}
         write_table(out, time_columns | columns, _build_metadata(options, cutoffs, time_unit))
-    elif is_table_or_plot:
+    elif is_plot:
         plot_measurements(out, columns, curves, times, time_unit)
     else:
         xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan)
@@ -175,7 +181,11 @@ def measure_points(
         drawn = draw_measurements(iter(source), shown, names, columns, curves)
         write_preview(out, drawn, timeline.playback_fps, timeline.numbers)
     warn_about_dropped_frames(opened.store.frames, times, tracks, opened.store.load_or_compute)
-    _report_filter(columns, cutoffs, tracks.visible, options.cutoff, time_unit)
+    if options.cutoff is None:
+        unit = _CUTOFF_UNITS[time_unit]
+        texts = [f"{name} {f'{c:.3g} {unit}' if c else 'none'}" for name, c in cutoffs.items()]
+        log.info("cutoff of the filter: %s", textwrap.shorten(", ".join(texts), 400))
+    _warn_about_unfiltered(columns, cutoffs, tracks.visible, options.cutoff)
     _warn_about_gaps(predicted, tracks.visible, names, columns, folder)
     return columns
 
@@ -187,11 +197,10 @@ def _read_points(
     if queries is None:
         return NamedQueries.of()
     region = source.region(min(source.size))
-    points, names = (
-        read_valid_queries(queries, timeline, region, source)
-        if isinstance(queries, Path | str)
-        else (check_queries(queries, len(source), region), None)
-    )
+    if isinstance(queries, Path | str):
+        points, names = read_valid_queries(queries, timeline, region, source)
+    else:
+        points, names = check_queries(queries, len(source), region), None
     if not len(points):
         raise OmniError("there are no points to measure: pass at least one with --points")
     return NamedQueries.of(points, names)
@@ -207,16 +216,6 @@ def _name_points(table: NamedQueries, folder: Path, source: VideoSource) -> list
         own or (name if name and uses[name] == 1 else f"point{k}")
         for k, (own, name) in enumerate(zip(table.names, known, strict=True))
     ]
-
-
-def _choose_names(given: Sequence[str], defaults: Sequence[str]) -> list[str]:
-    """Return the names of `--names`, which must be as many as the defaults, or else those."""
-    if given and len(given) != len(defaults):
-        raise OmniError(
-            f"--names has {len(given)} names for {len(defaults)} points: give one name for each "
-            "point, and then one for each object"
-        )
-    return list(given or defaults)
 
 
 def _keep_believed(tracks: Tracks, names: Sequence[str], options: KinematicsOptions) -> Tracks:
@@ -260,18 +259,10 @@ def _build_metadata(
     }
 
 
-def _report_filter(
-    columns: Columns,
-    cutoffs: dict[str, float],
-    believed: np.ndarray,
-    requested: float | None,
-    time_unit: str,
+def _warn_about_unfiltered(
+    columns: Columns, cutoffs: dict[str, float], believed: np.ndarray, requested: float | None
 ) -> None:
-    """Log the automatic cutoffs, and warn of the believed positions (N, T) that a filter skips."""
-    if requested is None:
-        unit = _CUTOFF_UNITS[time_unit]
-        texts = [f"{name} {f'{c:.3g} {unit}' if c else 'none'}" for name, c in cutoffs.items()]
-        log.info("cutoff of the filter: %s", textwrap.shorten(", ".join(texts), 400))
+    """Warn of the believed positions (N, T) that a filter skips."""
     has_filter = np.array([bool(requested or cutoff) for cutoff in cutoffs.values()])
     filtered = np.array([columns[f"{name}_filtered"] for name in cutoffs], bool)
     if skipped := (believed & ~filtered)[has_filter].sum():

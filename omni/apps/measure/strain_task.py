@@ -72,14 +72,10 @@ def measure_strain(
     make_folder(out.parent)
     opened = open_run(run, source, device=device)
     with progress_bar("strain", len(source), unit="frames") as bar:
-        per_frame = list(
-            with_progress(
-                compute_strain_maps(
-                    opened, points, reference=reference, window=window, tensor=tensor
-                ),
-                bar.update,
-            )
+        results = compute_strain_maps(
+            opened, points, reference=reference, window=window, tensor=tensor
         )
+        per_frame = list(with_progress(results, bar.update))
     maps = {name: np.stack([frame_maps[name] for frame_maps in per_frame]) for name in per_frame[0]}
     numbers = source.timeline.numbers
     metadata = {
@@ -100,11 +96,8 @@ def measure_strain(
         write_maps(out, numbers, _upsample_maps(points, maps, source.size))
     else:
         major_strain = maps["largest"]
-        limits = (
-            tuple(np.nanpercentile(major_strain, (1, 99)))
-            if np.isfinite(major_strain).any()
-            else (0, 1)
-        )
+        is_measured = np.isfinite(major_strain).any()
+        limits = tuple(np.nanpercentile(major_strain, (1, 99))) if is_measured else (0, 1)
         deformed_points = points + np.stack([maps["u"], -maps["v"]], -1)
         drawn = (
             draw_heatmap(frame, positions, values, step, limits, "largest strain")
@@ -218,13 +211,12 @@ def _tabulate_maps(
     points: np.ndarray, numbers: np.ndarray, maps: dict[str, np.ndarray]
 ) -> dict[str, np.ndarray]:
     """Flatten (T, R, C) maps into table columns with one row per frame and grid point."""
-    count = points[..., 0].size
-    x, y = (np.tile(points[..., axis].ravel(), len(numbers)) for axis in range(2))
+    x, y = np.tile(points.reshape(-1, 2).T, len(numbers))
     column_names = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
     values = {
         column_names.get(name, f"strain_{name}"): array.ravel() for name, array in maps.items()
     }
-    return {"frame": np.repeat(numbers, count), "x_px": x, "y_px": y, **values}
+    return {"frame": np.repeat(numbers, points[..., 0].size), "x_px": x, "y_px": y, **values}
 
 
 def _upsample_maps(
@@ -232,15 +224,11 @@ def _upsample_maps(
 ) -> Iterator[dict[str, np.ndarray]]:
     """Yield each frame's maps at full resolution, with a channel `A` that is 1 where valid."""
     step = points[0, 1, 0] - points[0, 0, 0]
-    start = points[0, 0]
-    x, y = np.moveaxis((pixel_centers(size) - start) / step, -1, 0).astype(np.float32)
+    x, y = np.moveaxis((pixel_centers(size) - points[0, 0]) / step, -1, 0).astype(np.float32)
     for t in range(len(maps["u"])):
-        frame = {name: values[t] for name, values in maps.items()}
-        known = np.isfinite(frame["largest"]) & np.isfinite(frame["u"])
-        frame["A"] = np.ones(known.shape)
+        known = np.isfinite(maps["largest"][t]) & np.isfinite(maps["u"][t])
+        frame = {name: np.where(known, values[t], 0) for name, values in maps.items()}
         yield {
-            name: cv2.remap(
-                np.where(known, values, 0).astype(np.float32), x, y, cv2.INTER_LINEAR, borderValue=0
-            )
-            for name, values in frame.items()
+            name: cv2.remap(values.astype(np.float32), x, y, cv2.INTER_LINEAR, borderValue=0)
+            for name, values in (frame | {"A": known}).items()
         }

@@ -8,9 +8,10 @@ from functools import lru_cache
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
-from scipy.ndimage import convolve1d, distance_transform_edt
+from scipy.ndimage import convolve1d
 
 from omni.apps.measure.filtering import frame_interval, impulse_response, low_pass
+from omni.apps.shared.regions import extend_values
 from omni.geometry.coords import length
 from omni.geometry.covariance import standard_deviations
 
@@ -108,15 +109,11 @@ def compute_cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndar
     This is the fourth divided difference, scaled to the noise gain of `CUBIC_RESIDUAL_KERNEL`.
     """
     residuals = np.full(positions.shape, np.nan)
-    if len(times) >= len(CUBIC_RESIDUAL_KERNEL):
-        windows = sliding_window_view(times, len(CUBIC_RESIDUAL_KERNEL))
-        weights = 1 / (
-            windows[:, :, None] - windows[:, None] + np.eye(len(CUBIC_RESIDUAL_KERNEL))
-        ).prod(-1)
-        weights *= np.linalg.norm(CUBIC_RESIDUAL_KERNEL) / np.linalg.norm(
-            weights, axis=1, keepdims=True
-        )
-        neighbors = sliding_window_view(positions, len(CUBIC_RESIDUAL_KERNEL), axis=1)
+    if len(times) >= (size := len(CUBIC_RESIDUAL_KERNEL)):
+        windows = sliding_window_view(times, size)
+        weights = 1 / (windows[:, :, None] - windows[:, None] + np.eye(size)).prod(-1)
+        weights *= np.linalg.norm(CUBIC_RESIDUAL_KERNEL) / np.linalg.norm(weights, axis=1)[:, None]
+        neighbors = sliding_window_view(positions, size, axis=1)
         residuals[:, 2:-2] = np.einsum("ntck,tk->ntc", neighbors, weights)
     return residuals
 
@@ -149,15 +146,13 @@ def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np
     Positions that are not `visible` (N, T) take the covariance of the nearest visible frame. They
     are excluded from filtering, so their large errors must not affect their neighbors.
     """
-    nearest = [distance_transform_edt(~mask, return_indices=True)[1][0] for mask in visible]
-    covariances = covariances[np.arange(len(covariances))[:, None], nearest]
+    covariances = np.stack([extend_values(*pair) for pair in zip(covariances, visible, strict=True)])
     xx = covariances[..., :1, :1]
     yy = covariances[..., 1:, 1:]
     xy = covariances[..., :1, 1:]
     sqrt_determinant = np.sqrt((xx * yy - xy**2).clip(0))
-    return (covariances + sqrt_determinant * np.eye(2)) / np.sqrt(
-        xx + yy + 2 * sqrt_determinant
-    ).clip(1e-300)
+    trace = np.sqrt(xx + yy + 2 * sqrt_determinant).clip(1e-300)
+    return (covariances + sqrt_determinant * np.eye(2)) / trace
 
 
 def _measure_roughness(
@@ -173,9 +168,8 @@ def _measure_roughness(
         and 1 where unknown, and the (N, T) ratio at tracking jumps, 0 elsewhere.
     """
     residuals = length(compute_cubic_residuals(positions, times))
-    ratio = np.ma.masked_invalid(residuals) / length(
-        standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL))
-    )
+    expected = length(standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL)))
+    ratio = np.ma.masked_invalid(residuals) / expected
     median_ratio = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
     known = 1.0 - np.ma.getmaskarray(ratio)
     ratio = ratio.filled(0)

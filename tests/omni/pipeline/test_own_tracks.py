@@ -76,7 +76,7 @@ def test_stored_tracks_are_read_without_a_pass_through_the_video(tracked, monkey
     measure = "measure run -o out.csv --queries q.csv --min-confidence 0".split()
     tracked.clear()
     assert run_cli(*measure) == 0
-    monkeypatch.delattr(dropped_frames, "_measure_steps")
+    monkeypatch.delattr(dropped_frames, "_judge_steps")
     monkeypatch.delattr(VideoSource, "native_frames")
     for statistic in ("components", "blank_frames", "overlay", "camera"):
         monkeypatch.delattr(SceneAnalysis, statistic)
