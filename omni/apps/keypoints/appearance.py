@@ -12,7 +12,7 @@ from omni.io.tracks.api import Tracks
 from omni.pipeline import Run
 from omni.preprocess import DinoV2, descriptor_weights, load_feature_extractor
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.progress import progress_bar
+from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.codec import decode_descriptors
 
 __all__ = [
@@ -78,17 +78,11 @@ def extract_keypoints(run: Run) -> KeypointSet:
     names, tracks = track_named_points(run)
     extractor = load_extractor(run)
     frames = np.rint(tracks.query_points[:, 0]).astype(int)
-    features = np.concatenate(
-        [
-            extract_point_features(tracks.tracks[:, t], image, extractor)[frames == t]
-            for t, image in select_frames(_read_enhanced_frames(run), frames.tolist()).items()
-        ]
-    )
-    order = np.argsort(np.argsort(frames, kind="stable"), kind="stable")
-    layout_frame = int(np.bincount(frames).argmax())
-    return KeypointSet(
-        tuple(names), tracks.tracks[:, layout_frame].astype(np.float64), features[order]
-    )
+    images = select_frames(_read_enhanced_frames(run), frames.tolist())
+    found = {t: extract_point_features(tracks.tracks[:, t], images[t], extractor) for t in images}
+    features = np.stack([found[t][k] for k, t in enumerate(frames)])
+    layout = tracks.tracks[:, np.bincount(frames).argmax()].astype(np.float64)
+    return KeypointSet(tuple(names), layout, features)
 
 
 def extract_point_features(xy: np.ndarray, image: np.ndarray, extractor: DinoV2) -> np.ndarray:
@@ -111,25 +105,20 @@ def locate_points(
     candidates = np.asarray(usual if frames is None else frames)
     patches = extractor.shape(store.region.extent)[1:]
     sampled = evenly_spaced_indices(len(candidates), MAX_SEARCH_FRAMES)
-    coarse_results = []
+    coarse = []
     with progress_bar("looking for points", len(sampled), unit="frames") as bar:
-        for t in candidates[sampled].tolist():
+        for t in with_progress(candidates[sampled].tolist(), bar.update):
             if stored is not None and t in described:  # the others repeat another frame
                 features = decode_descriptors(stored[t])
             else:
                 features = extractor.extract(np.array(store.frames[t]), patches)
-            matches = points.find(features, full_box)
-            coarse_results.append((matches.similarity.mean(), t, matches))
-            bar.update()
-    coarse_results.sort(key=lambda result: -result[0])
-    best = {t: matches for _, t, matches in coarse_results[:NUM_REFINED_FRAMES]}
-    refined_results = []
+            coarse.append((t, points.find(features, full_box)))
+    best = dict(sorted(coarse, key=lambda item: -item[1].similarity.mean())[:NUM_REFINED_FRAMES])
+    refined = []
     for t, image in select_frames(_read_enhanced_frames(run), best).items():
         box = _find_padded_box(best[t].xy, image)
-        matches = points.find(_extract_crop_features(image, box, extractor), box)
-        refined_results.append((matches.similarity.mean(), t, matches))
-    _, frame, matches = max(refined_results, key=lambda result: result[0])
-    return frame, matches
+        refined.append((t, points.find(_extract_crop_features(image, box, extractor), box)))
+    return max(refined, key=lambda item: item[1].similarity.mean())
 
 
 def select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[int, np.ndarray]:

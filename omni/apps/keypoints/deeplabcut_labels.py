@@ -78,12 +78,11 @@ def write_labeled_frames(
         from tables import PickleSecurityWarning  # the format of pandas has pickled attributes
     scorer = _read_scorer(project)
     folder = project / "labeled-data" / video
-    rows = []
+    digits = max(4, len(str(max(images))))
+    rows = [("labeled-data", video, f"img{t:0{digits}d}.png") for t in images]
     make_folder(folder)
-    for t, image in images.items():
-        name = f"img{t:0{max(4, len(str(max(images))))}d}.png"
-        write_png(folder / name, image)
-        rows.append(("labeled-data", video, name))
+    for row, image in zip(rows, images.values(), strict=True):
+        write_png(project.joinpath(*row), image)
     levels = [[scorer], list(names), ["x", "y"]]
     columns = pd.MultiIndex.from_product(levels, names=["scorer", "bodyparts", "coords"])
     values = (xy - 0.5).reshape(len(rows), -1).astype(float)

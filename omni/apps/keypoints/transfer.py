@@ -171,12 +171,8 @@ class KeypointSet:
         source[collinear] = np.eye(3)
         transforms = np.linalg.solve(source, centers[chosen])
         large, small = np.linalg.svd(transforms[:, :2], compute_uv=False).T
-        plausible = (
-            (large < MAX_SCALE)
-            & (small > MIN_SCALE)
-            & (large < MAX_ANISOTROPY * small)
-            & ~collinear
-        )
+        in_range = (large < MAX_SCALE) & (small > MIN_SCALE)
+        plausible = in_range & (large < MAX_ANISOTROPY * small) & ~collinear
         # Always include a pure translation, in case no sampled transform is plausible.
         shift = np.median(centers[top_patches[:, 0]], axis=0) - self.xy.mean(0)
         return np.concatenate([layout @ transforms[plausible], (self.xy + shift)[None]])
@@ -218,15 +214,9 @@ class KeypointSet:
 def sample_descriptors(
     descriptors: np.ndarray, box: tuple[float, float, float, float], xy: np.ndarray
 ) -> np.ndarray:
-    """Sample patch descriptors bilinearly, replicating the border.
+    """Sample patch descriptors bilinearly at (N, 2) positions, replicating the border.
 
-    Args:
-        descriptors: (C, r, c) patch descriptors.
-        box: Area (left, top, right, bottom) that the patches cover, in pixels.
-        xy: (N, 2) positions in pixels.
-
-    Returns:
-        (N, C) unit-length float32 descriptors.
+    The patches are as in `KeypointSet.find`. The result (N, C) is float32 and has unit length.
     """
     left, top, right, bottom = box
     uv = torch.from_numpy((xy - (left, top)) / (right - left, bottom - top)).float()

@@ -58,9 +58,8 @@ def list_object_labels(annotated: Mapping[int, np.ndarray], origin: str) -> list
     Raises:
         OmniError: The masks are uniform.
     """
-    label_values = set().union(*(np.unique(labels).tolist() for labels in annotated.values())) - {
-        UNKNOWN_LABEL
-    }
+    present = set().union(*(np.unique(labels).tolist() for labels in annotated.values()))
+    label_values = present - {UNKNOWN_LABEL}
     if len(label_values) < 2:
         problem = "have no background" if label_values - {0} else "are empty"
         raise OmniError(f"the masks {origin} {problem}: label the object and set the rest to 0")
@@ -99,11 +98,10 @@ def write_mattes(
     folders = {label: out / str(label) if len(objects) > 1 else out for label in objects}
     for folder in folders.values():
         make_folder(folder)
+    names = list_mask_names(source)
     empty = np.zeros(source.size, np.float32)
     with progress_bar("mattes", len(source), unit="frames") as bar:
-        for name, mattes in zip(
-            list_mask_names(source), estimate_mattes(source, labels), strict=True
-        ):
+        for name, mattes in zip(names, estimate_mattes(source, labels), strict=True):
             reshaped = reshape_mattes(mattes, outline.grow, outline.feather)
             for label, folder in folders.items():
                 write_image(folder / f"{name}.exr", reshaped.get(label, empty), half=True)
