@@ -157,8 +157,7 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
         detailed &= similar
 
     def estimate_sigma(error: np.ndarray) -> np.ndarray:
-        """Estimate the noise robustly: 33% of Gaussian errors lie within 0.43 sigma."""
-        # The lower third tolerates large edits; it ends at 0.43 sigma of a normal distribution.
+        """Estimate the noise despite large edits: 33% of Gaussian errors lie within 0.43 sigma."""
         return np.percentile(np.abs(_sample(error[detailed])), 33, axis=0) / 0.43
 
     noise = estimate_sigma(difference)[0]

@@ -22,9 +22,8 @@ def read_painted_frames(
     """Read the images of `--image`, or else the paint drawn in the viewer, by frame index."""
     if path is None:
         return {t: read_layer(file) for t, file in list_viewer_images(folder, "paint").items()}
-    return {
-        t: image for t, (_, image) in read_painted_images(path, frame, source, "--image").items()
-    }
+    images = read_painted_images(path, frame, source, "--image")
+    return {t: image for t, (_, image) in images.items()}
 
 
 def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:

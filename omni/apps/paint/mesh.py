@@ -12,12 +12,14 @@ from functools import partial
 import cv2
 import numpy as np
 from scipy.ndimage import gaussian_filter1d, grey_closing
+from scipy.sparse import diags_array, eye_array
+from scipy.sparse.linalg import spsolve
 
 from omni.apps.shared.camera.motion_models import MotionModel, constrains_model, fit_transform
 from omni.geometry.coords import length, transform_points
 from omni.geometry.robust import geman_mcclure
 
-__all__ = ["blur", "fit_global_motion", "fit_planar_motion", "refine_mesh"]
+__all__ = ["blur", "fit_global_motion", "fit_planar_motion", "refine_mesh", "steady_shape"]
 
 MAX_FIT_POINTS = 400
 """Approximate number of tracks from which a global transform is estimated."""
@@ -57,6 +59,15 @@ ISLAND_WIDTH_CELLS = 13
 
 WEIGHT_SIGMA_FRAMES = 1.0
 """Gaussian smoothing of the residuals that set the weights over time, which prevents jitter."""
+
+EXACT_SCATTER = 0.03
+"""Scatter of the tracks about their mesh, relative to its radius, that leaves a shape as it is."""
+
+SHAPE_STEP = 0.06
+"""Typical change per frame of the logarithm of a surface's size, and of its shear."""
+
+MAX_SHAPE_STEP = 0.1
+"""Change that suggests a tracking error, unless the tracks agree on it."""
 
 
 def blur(values: np.ndarray, sigma: float) -> np.ndarray:
@@ -159,9 +170,8 @@ def refine_mesh(
 
     `tolerance` is the smallest scale of the robust loss, in pixels.
     """
-    coarse = _descend_levels(
-        mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS]
-    )
+    coarse_sigmas = LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS]
+    coarse = _descend_levels(mesh, tracks, weight, tolerance, coarse_sigmas)
     error = np.average(length(tracks - coarse), 0, weight + 1e-12)
     agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
     # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
@@ -196,3 +206,44 @@ def _descend_levels(
             total = blur(robust, sigma) + damping
             mesh[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
     return mesh
+
+
+def steady_shape(
+    mesh: np.ndarray, nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray, frame: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Smooth the size and shear of a mesh (T, R, C, 2) over time, as far as its tracks scatter.
+
+    This keeps paint from jumping where the tracks under it contradict each other. `frame` is the
+    index of the painted frame; see `fit_global_motion` for the rest.
+
+    Returns:
+        The new mesh, and a mask (T,) of the frames in which the old one jumped.
+
+    Source: Whittaker, On a New Method of Graduation, 1923.
+    """
+    tracked = weight[0] > 0
+    if len(mesh) < 2 or not constrains_model(nodes[tracked], "affine"):
+        return mesh, np.zeros(len(mesh), bool)
+    offsets = (nodes - nodes[tracked].mean(0)) @ (1, 1j)
+    basis = np.dstack([offsets, offsets.conj()])
+    # In complex notation, a linear map is z -> similarity * z + skew * conj(z).
+    similarity, skew = np.linalg.lstsq(basis[tracked], (mesh[:, tracked] @ (1, 1j)).T)[0]
+    similarity = np.where(np.abs(similarity) > 1e-6, similarity, 1e-6)
+    shear = skew / similarity
+    shape = np.stack([np.log(np.abs(similarity)), shear.real, shear.imag], 1)
+
+    distance = length(tracks - mesh)[:, tracked]
+    radius = np.abs(offsets[tracked]).mean() * np.abs(similarity)
+    scatter = np.quantile(distance, 0.75, 1, weights=weight[:, tracked], method="inverted_cdf")
+    noise = np.maximum(scatter / radius - EXACT_SCATTER, 0).clip(max=10)
+    noise[frame] = 0
+    difference = (eye_array(len(mesh), k=1) - eye_array(len(mesh))).tocsr()[:-1]
+    penalty = diags_array((noise / SHAPE_STEP) ** 2) @ difference.T @ difference
+    log_scale, real, imaginary = spsolve((eye_array(len(mesh)) + penalty).tocsc(), shape).T
+
+    smooth = np.exp(log_scale) * similarity / np.abs(similarity)
+    change = np.stack([smooth - similarity, smooth * (real + 1j * imaginary) - skew], 1)
+    shift = np.einsum("rck,tk->trc", basis, change)
+    steps = np.pad(np.linalg.norm(np.diff(shape, axis=0), axis=1), 1)
+    jumps = (np.maximum(steps[:-1], steps[1:]) > MAX_SHAPE_STEP) & (noise > 0)
+    return mesh + np.stack([shift.real, shift.imag], -1).astype(mesh.dtype), jumps

@@ -87,9 +87,8 @@ def estimate_shutter(
         return 0.0
     dips = np.ma.masked_invalid(rows)
     mean = dips.mean(0).filled(0)
-    significance = (
-        mean * np.sqrt(dips.count(0).clip(max=MAX_INDEPENDENT)) / (dips.std(0).filled(1) + MIN_DIP)
-    )
+    count = dips.count(0).clip(max=MAX_INDEPENDENT)
+    significance = mean * np.sqrt(count) / (dips.std(0).filled(1) + MIN_DIP)
     best = significance.argmax()
     is_blurred = significance[best] > MIN_SIGNIFICANCE and mean[best] > MIN_DIP
     return float(SHUTTERS[best]) if is_blurred else 0.0

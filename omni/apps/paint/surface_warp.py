@@ -113,10 +113,9 @@ class SurfaceWarper:
         )
         xy = xy.reshape(nodes.shape)
         pinned = pinned.reshape(nodes.shape[:2]).clip(0)
-        start = np.floor(xy[surface.active].min(0)).clip(0, store.size[::-1])
-        stop = np.ceil(xy[surface.active].max(0)).clip(0, store.size[::-1])
-        left, top = start.astype(int)
-        right, bottom = stop.astype(int)
+        active = xy[surface.active]
+        corners = np.clip([np.floor(active.min(0)), np.ceil(active.max(0))], 0, store.size[::-1])
+        (left, top), (right, bottom) = corners.astype(int)
         if left == right or top == bottom:
             return None
         box = np.s_[top:bottom, left:right]
@@ -125,7 +124,7 @@ class SurfaceWarper:
         doubt = (1 - pinned) * (1 if surface.jumps[t] else 1 - surface.confidence[t])
         passed_on = self._measure_velocity(surface, t), doubt
         values, covered = rasterize_mesh(
-            xy - start.astype(np.float32),
+            xy - corners[0].astype(np.float32),
             np.dstack([nodes - xy, *cues, *passed_on, *surface.xy[probes]]),
             np.where(surface.active, surface.support[t] + 2 * pinned, np.nan),
             (bottom - top, right - left),
@@ -139,9 +138,8 @@ class SurfaceWarper:
         on_mask = self._find_own_object(surface, t, box, support, covered)
         if on_mask is not None and surface.label:
             visibility = grey_closing(visibility, (round(MAX_HOLE_PX * self._scale),) * 2)
-            visibility = np.minimum(visibility + OBJECT_BIAS, MAX_OBJECT_GAIN * visibility).clip(
-                max=1
-            )
+            gained = np.minimum(visibility + OBJECT_BIAS, MAX_OBJECT_GAIN * visibility)
+            visibility = gained.clip(max=1)
         if probes:
             paths = values[covered][:, 9:].reshape(-1, len(probes), 2).swapaxes(0, 1)
             transmittance, trust = self._cast_rays(surface, t, pixels[covered], probes, paths)
@@ -156,7 +154,7 @@ class SurfaceWarper:
             visibility, store.frames[t][box], covered, EDGE_SIGMA_PX * self._scale
         )
         located = np.dstack([motion, visibility, covered])
-        return self._upsample(surface, located, values[..., 6:9], start, stop)
+        return self._upsample(surface, located, values[..., 6:9], corners)
 
     def _measure_velocity(self, surface: Surface, t: int) -> np.ndarray:
         """Return the motion (R, C, 2) of the mesh per frame, from the neighbors in its shot."""
@@ -167,29 +165,24 @@ class SurfaceWarper:
         return (surface.xy[last] - surface.xy[first]) / max(1, last - first)
 
     def _upsample(
-        self,
-        surface: Surface,
-        values: np.ndarray,
-        extras: np.ndarray,
-        start: np.ndarray,
-        stop: np.ndarray,
+        self, surface: Surface, values: np.ndarray, extras: np.ndarray, corners: np.ndarray
     ) -> SurfaceWarp:
-        """Convert the values of a box to full size.
+        """Convert the values of the box between `corners` (2, 2) to full size.
 
         `values` (h, w, 4) are the motion, visibility and mesh coverage, and `extras` (h, w, 3) the
         velocity and the doubt.
         """
         region = self._store.region
-        corners = region.to_original(np.array([start, stop], float)).round(3)
-        left, top = np.floor(corners[0]).astype(int).tolist()
-        right, bottom = np.ceil(corners[1]).astype(int).tolist()
+        start, stop = region.to_original(corners.astype(float)).round(3)
+        left, top = np.floor(start).astype(int).tolist()
+        right, bottom = np.ceil(stop).astype(int).tolist()
         pixels = pixel_centers((bottom - top, right - left)) + np.array([left, top], np.float32)
         pixels = region.to_processing(pixels)
-        values = remap_image(values, pixels - start)
+        values = remap_image(values, pixels - corners[0])
         source = pixels + values[..., :2] / np.maximum(values[..., 3:], 1e-3)
         coverage = np.clip((values[..., 2] - 0.5) / EDGE_SOFTNESS + 0.5, 0, 1) * values[..., 3]
         occlusion = values[..., 3] - coverage
-        extras = remap_image(extras, pixels - start) / np.maximum(values[..., 3:], 1e-3)
+        extras = remap_image(extras, pixels - corners[0]) / np.maximum(values[..., 3:], 1e-3)
         coverage *= remap_image(surface.mask.astype(np.float32), source)
         coverage *= inside(source, region.size)
         return SurfaceWarp(

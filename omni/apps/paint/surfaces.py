@@ -15,8 +15,7 @@ from scipy import ndimage
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
-from omni.apps.paint.mesh import fit_global_motion, fit_planar_motion, refine_mesh
-from omni.apps.paint.steadying import steady_shape
+from omni.apps.paint.mesh import fit_global_motion, fit_planar_motion, refine_mesh, steady_shape
 from omni.apps.shared.regions import extend_values
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate_square
@@ -95,20 +94,16 @@ class Surface:
 
 
 def track_surfaces(
-    run: Run, frame: int, painted: np.ndarray, rigid: bool = False, max_tracks: int = MAX_TRACKS
+    run: Run, frame: int, painted: np.ndarray, rigid: bool, max_tracks: int
 ) -> Iterator[Surface]:
     """Yield the surfaces under the paint of a painted frame, ignoring manual corrections.
 
-    Args:
-        run: Run that provides the tracks and the object masks.
-        frame: Index of the painted frame.
-        painted: (H, W) bool mask of the paint, at the size of the video.
-        rigid: Move each connected patch of paint by one homography.
-        max_tracks: Approximate limit on the number of tracks under the paint.
+    `painted` is the (H, W) bool mask of the paint, at the size of the video. See `Painter` for
+    `rigid` and `max_tracks`.
     """
     store = run.store
-    size = run.store.size
-    region = run.store.region
+    size = store.size
+    region = store.region
     area = region.crop(painted).astype(np.float32)
     pixels = pixel_centers(size)[cv2.resize(area, size[::-1], interpolation=cv2.INTER_AREA) > 0]
     if not len(pixels):

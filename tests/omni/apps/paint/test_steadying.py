@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from omni.apps.paint.steadying import steady_shape
+from omni.apps.paint.mesh import steady_shape
 from omni.geometry.coords import pixel_centers
 
 NODES = pixel_centers((24, 40), 4)
