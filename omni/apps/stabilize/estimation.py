@@ -66,10 +66,8 @@ def estimate_transforms(
 def lock_background(run: Run, frame: int) -> Transforms:
     """Do `estimate_transforms` for the background, with the model that `fit_lock` chooses."""
     shots = select_shot_tracks(run, frame, "similarity", None)
-    parts = {
-        shot: fit_lock(tracks, reference, run.store.video_size)
-        for shot, (tracks, reference) in shots.items()
-    }
+    size = run.store.video_size
+    parts = {shot: fit_lock(tracks, reference, size) for shot, (tracks, reference) in shots.items()}
     return Transforms.join(parts, run.store.shots)
 
 
@@ -115,14 +113,11 @@ def _measure_stretch(matrices: np.ndarray, size: tuple[int, int]) -> float:
 
 def fit_transforms(tracks: ShotTracks, frame: int, model: MotionModel) -> Transforms:
     """Fit the transforms of one shot, including the non-rigid part; see `fit_alignment`."""
-    identity = Transforms.identity(tracks.xy.shape[1])
+    if model == "warp":
+        tracks = select_anchors(tracks, frame)
+    matrices = fit_alignment(tracks, frame, model)
+    rigid = replace(Transforms.identity(len(matrices)), matrices=matrices)
     if model != "warp":
-        return replace(identity, matrices=fit_alignment(tracks, frame, model))
-    anchors = select_anchors(tracks, frame)
-    matrices = fit_alignment(anchors, frame, model)
-    return replace(
-        identity,
-        matrices=matrices,
-        anchors=anchors.xy[:, frame].astype(np.float64),
-        displacements=measure_displacements(anchors, frame, matrices),
-    )
+        return rigid
+    displacements = measure_displacements(tracks, frame, matrices)
+    return replace(rigid, anchors=tracks.xy[:, frame].astype(float), displacements=displacements)

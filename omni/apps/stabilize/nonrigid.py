@@ -142,9 +142,8 @@ def _smooth_displacements(
     nearest = np.asarray(cKDTree(anchors[inliers]).query(anchors[inliers], 3)[0])
     inliers = inliers[nearest[:, 2] < MAX_NEIGHBOR_SPACINGS * np.median(nearest[:, 1])]
     # Two points can swap sides only if their relative displacement exceeds their distance.
-    folds = cdist(displacements[inliers], displacements[inliers]) > cdist(
-        anchors[inliers], anchors[inliers]
-    )
+    relative = cdist(displacements[inliers], displacements[inliers])
+    folds = relative > cdist(anchors[inliers], anchors[inliers])
     fold_counts = folds.sum(1)
     remaining = np.ones(len(inliers), bool)
     while fold_counts.max(initial=0) > MAX_FOLD_FRACTION * remaining.sum():
@@ -159,11 +158,9 @@ def _smooth_displacements(
     weight = np.ones(len(inliers))
     smoothing = SPLINE_SMOOTHING * (sigma[inliers] / np.median(sigma[inliers])) ** 2
     for _ in range(NUM_SPLINE_FITS):
-        smooth[inliers] = RBFInterpolator(anchors, displacements, smoothing=smoothing / weight)(
-            anchors
-        )
+        spline = RBFInterpolator(anchors, displacements, smoothing=smoothing / weight)
+        smooth[inliers] = spline(anchors)
         residuals = length(smooth[inliers] - displacements)
-        weight = geman_mcclure(
-            residuals, OUTLIER_SIGMAS * max(float(np.median(residuals)), MIN_SIGMA_PX)
-        )
+        sigma_px = max(float(np.median(residuals)), MIN_SIGMA_PX)
+        weight = geman_mcclure(residuals, OUTLIER_SIGMAS * sigma_px)
     return smooth

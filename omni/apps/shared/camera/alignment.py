@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.apps.shared.camera.camera_path import interpolate_path
+from omni.apps.shared.camera.camera_path import compose_path, decompose_path
 from omni.apps.shared.camera.motion_models import (
     MIN_POINTS,
     NUM_ITERATIONS,
@@ -45,14 +45,9 @@ class Alignment:
     shots: np.ndarray
 
     def apply(self, xy: np.ndarray, times: np.ndarray | None = None) -> np.ndarray:
-        """Map positions from the video to the reference frame.
+        """Map positions (..., M, 2) from the video to the reference frame.
 
-        Args:
-            xy: (..., M, 2) positions in pixels.
-            times: (M,) frame indices, which may be fractional. Defaults to all frames.
-
-        Returns:
-            (..., M, 2) aligned positions in pixels.
+        Their (M,) `times` are frame indices, which may be fractional, and default to all frames.
         """
         return transform_points(self._interpolate(self.matrices, times), xy)
 
@@ -143,14 +138,17 @@ def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndar
     matrices = np.tile(np.eye(3), (count, 1, 1))
     solved = np.zeros(count, bool)
     reference_xy = xy[:, frame].copy()
+
+    def refit(t: int, rows: np.ndarray, iterations: int) -> np.ndarray:
+        pairs = xy[rows, t], reference_xy[rows]
+        return fit_transform(*pairs, sigma[rows, t], prior[rows], model, matrices[t], iterations)
+
     for t in sorted(range(count), key=lambda t: abs(t - frame)):
         known = visible[:, t] & np.isfinite(reference_xy[:, 0])
         new = visible[:, t] & ~known
         matrices[t] = matrices[t - np.sign(t - frame)]
         if all(constrains_model(points[known], model) for points in (reference_xy, xy[:, t])):
-            matrices[t] = fit_transform(
-                xy[known, t], reference_xy[known], sigma[known, t], prior[known], model, matrices[t]
-            )
+            matrices[t] = refit(t, known, NUM_ITERATIONS)
         elif tracks.weights is None or not constrains_model(xy[new, t], model):
             continue
         reference_xy[new] = transform_points(matrices[t], xy[new, t])
@@ -161,23 +159,14 @@ def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndar
         total = np.maximum(weight.sum(1), 1e-9)
         reference_xy = (aligned * weight[..., None]).sum(1) / total[:, None]
         for t in np.flatnonzero(solved).tolist():
-            in_view = visible[:, t]
-            matrices[t] = fit_transform(
-                xy[in_view, t],
-                reference_xy[in_view],
-                sigma[in_view, t],
-                prior[in_view],
-                model,
-                matrices[t],
-                1,
-            )
+            matrices[t] = refit(t, visible[:, t], 1)
         matrices = np.linalg.inv(matrices[frame]) @ matrices
         matrices /= matrices[:, 2:, 2:]
     if not solved.all():
-        poses = np.linalg.inv(matrices[solved])
         pivot = np.nanmean(xy[:, frame], 0)
-        poses = interpolate_path(poses, np.flatnonzero(solved), np.flatnonzero(~solved), pivot)
-        matrices[~solved] = np.linalg.inv(poses)
+        path = decompose_path(np.linalg.inv(matrices[solved]), pivot)
+        path = piecewise_linear(np.flatnonzero(~solved), np.flatnonzero(solved), path)
+        matrices[~solved] = np.linalg.inv(compose_path(path, pivot))
     if tracks.weights is not None:
         matrices = _remove_fit_jitter(matrices, xy, sigma, prior, model)
         matrices = np.linalg.inv(matrices[frame]) @ matrices

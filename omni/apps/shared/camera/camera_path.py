@@ -5,16 +5,7 @@ Averaging matrix entries instead would shrink the image wherever it rotates.
 
 import numpy as np
 
-from omni.geometry.splines import piecewise_linear
-
-__all__ = ["compose_path", "decompose_path", "interpolate_path"]
-
-
-def interpolate_path(
-    matrices: np.ndarray, known: np.ndarray, times: np.ndarray, pivot: np.ndarray
-) -> np.ndarray:
-    """Interpolate (K, 3, 3) homographies from (K,) known times to (T,) times, about a `pivot`."""
-    return compose_path(piecewise_linear(times, known, decompose_path(matrices, pivot)), pivot)
+__all__ = ["compose_path", "decompose_path"]
 
 
 def decompose_path(matrices: np.ndarray, pivot: np.ndarray) -> np.ndarray:

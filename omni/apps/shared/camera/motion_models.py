@@ -91,10 +91,8 @@ def _solve_least_squares(
     else:
         rows = [[x, y, one, zero, zero, zero], [zero, zero, zero, x, y, one]]
     if model == "perspective":
-        rows = [
-            [*row, -x * coordinate, -y * coordinate]
-            for row, coordinate in zip(rows, (u, v), strict=True)
-        ]
+        rows[0] += [-x * u, -y * u]
+        rows[1] += [-x * v, -y * v]
     # The normal equations are small, and far quicker to solve than the tall system.
     equations = np.array(list(zip(*rows, strict=True))).reshape(len(rows[0]), -1)
     weighted = equations * np.tile(weight, 2)

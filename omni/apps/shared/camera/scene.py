@@ -72,14 +72,8 @@ def _track_shots(run: Run, refiner: Refiner | None) -> dict[int, ShotTracks]:
             for part in chunk_slices(len(rows), MAX_REFINED_CHAINS // 5):
                 batch = rows[part]
                 if refiner is not None:
-                    xy[batch], sigma[batch] = _refine(
-                        refiner,
-                        run.scene.camera,
-                        starts[batch],
-                        xy[batch],
-                        visible[batch],
-                        sigma[batch],
-                    )
+                    chains = starts[batch], xy[batch], visible[batch], sigma[batch]
+                    xy[batch], sigma[batch] = _refine(refiner, run.scene.camera, *chains)
                 bar.update(len(batch))
         scene[shot] = ShotTracks(
             region.to_original(xy[selection]),
