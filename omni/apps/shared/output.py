@@ -66,12 +66,7 @@ def check_output_format(
 ) -> None:
     """Validate the name and the options of an output, without reading the source.
 
-    Args:
-        path: Output file or image sequence pattern.
-        alpha: Whether the output must store transparency.
-        still: Whether the output is a single image.
-        codec: Requested video codec, if any.
-        crf: Requested constant rate factor, if any.
+    With `alpha`, it must store transparency. With `still`, it is a single image.
 
     Raises:
         OmniError: The format is unsupported, or is incompatible with one of the options.
@@ -189,14 +184,12 @@ class EditOutput:
             OmniError: The source cannot be read or the output cannot be written.
         """
         images = map(self._convert, self._attach_alpha(frames))
-        source = self._source
         if self._writer is not None:
             self._writer.write(self._to_planes(images, self._writer.target))
             return
         make_folder(self._path.parent)
-        for number, image, source_file in zip(
-            source.timeline.numbers, images, source.files, strict=True
-        ):
+        numbers = self._source.timeline.numbers
+        for number, image, source_file in zip(numbers, images, self._source.files, strict=True):
             image = image[..., 0] if self._pixels.layout == "gray" else image
             write_image(
                 self._path if self._is_still else format_frame_path(self._path, number),
@@ -206,7 +199,7 @@ class EditOutput:
                 attributes=_FAST_PNG if self._suffix == ".png" else None,
             )
         if not self._is_still:
-            warn_about_leftovers(self._path, source.timeline.numbers)
+            warn_about_leftovers(self._path, numbers)
 
     def to_output_colors(self, frame: np.ndarray) -> np.ndarray:
         """Convert a source frame (H, W, 3 or 4) to straight float32 output colors (H, W, 3).

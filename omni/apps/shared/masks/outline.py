@@ -17,13 +17,7 @@ from omni.geometry.labels import (
 )
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = [
-    "check_growth",
-    "find_bridges",
-    "grow_labels",
-    "grow_masks",
-    "reshape_matte",
-]
+__all__ = ["check_growth", "find_bridges", "grow_labels", "grow_masks", "reshape_matte"]
 
 
 def find_bridges(kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: float) -> np.ndarray:

@@ -17,12 +17,7 @@ from omni.apps.shared.masks.refinement import refine_logits
 from omni.apps.shared.regions import DETAIL_SIDE_PX
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, pixel_centers, remap_image, rescale
-from omni.geometry.labels import (
-    erode_square,
-    find_bounding_box,
-    label_components,
-    measure_components,
-)
+from omni.geometry.labels import erode_square, find_bounding_box, measure_components
 from omni.io.masks import is_partial
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import ControlPoints
@@ -195,8 +190,8 @@ def _find_uncertain(logits: np.ndarray) -> np.ndarray:
 
 def _find_distractors(region: np.ndarray, motion: np.ndarray) -> np.ndarray:
     """Mark the components of an (H, W) mask that move with the background, except the largest."""
-    count, components = label_components(region.astype(np.uint8))
-    area = np.bincount(components.ravel(), minlength=count)
+    count, components, stats = measure_components(region)
+    area = stats[:, cv2.CC_STAT_AREA]
     is_distractor = np.bincount(components.ravel(), motion.ravel(), count) < DISTRACTOR_LOGIT * area
     is_distractor[0] = False
     if count > 1:
@@ -206,7 +201,7 @@ def _find_distractors(region: np.ndarray, motion: np.ndarray) -> np.ndarray:
 
 def _find_padded_box(mask: np.ndarray) -> tuple[slice, slice]:
     """Return the padded bounding box of the large components of an (H, W) mask."""
-    _, components, stats = measure_components(mask.astype(np.uint8))
+    _, components, stats = measure_components(mask)
     large = mask & (stats[:, cv2.CC_STAT_AREA] >= MIN_COMPONENT_FRACTION * mask.sum())[components]
     if not large.any():
         return np.s_[:, :]

@@ -57,15 +57,9 @@ def resolve_selection(
 ) -> Selection:
     """Load masks, or select the clicked objects: those of the run, and the others with SAM 2.
 
-    Args:
-        run: What was passed to `locate_run`, if the command needs the run anyway. It is then
-            preprocessed first, so that a click selects the same object as in later commands.
-        folder: Run folder, which need not exist.
-        source: The video.
-        masks: Value of `--masks`.
-        objects: Value of `--object`.
-        device: Value of `--device`.
-        on_validated: Called before preprocessing.
+    `run` is what was passed to `locate_run`, if the command needs the run anyway. It is then
+    preprocessed first, so that a click selects the same object as in later commands. Before that,
+    `on_validated` is called. The run `folder` need not exist.
 
     Raises:
         OmniError: See `resolve_masks`.
@@ -82,8 +76,7 @@ def resolve_selection(
             opened = open_run(run, source, FLOW, device)
             opened.find_objects()
             store = opened.store
-    matches = {} if store is None else match_known_objects(store, clicks)
-    if store is None or not matches:
+    if store is None or not (matches := match_known_objects(store, clicks)):
         return Selection(resolve_masks(masks, objects, source, folder, device) or {})
 
     table = np.zeros(UNKNOWN_LABEL + 1, np.uint8)

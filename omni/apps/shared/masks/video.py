@@ -125,13 +125,8 @@ def compute_logits(
 ) -> Iterator[None]:
     """Fill `propagator.sam_logits` with SAM 2, yielding once for each object in each frame.
 
-    Args:
-        propagator: Propagator with the annotated masks.
-        network: SAM 2.
-        frames: All (H, W, 3) uint8 RGB frames of the processed region.
-        num_frames: Number of frames.
-        run: Preprocessed run folder, which caches the result. On a CPU, its flow replaces SAM 2
-            in the frames where it can. None disables both.
+    `frames` are all (H, W, 3) uint8 RGB frames of the processed region. A preprocessed `run` folder
+    caches the result and, on a CPU, its flow replaces SAM 2 in the frames where it can.
 
     Raises:
         OmniError: The temporary folder has no room for the frames.
