@@ -5,7 +5,7 @@ from itertools import islice
 
 import numpy as np
 
-from omni.apps.keypoints.transfer import KeypointMatch, KeypointSet, sample_descriptors
+from omni.apps.keypoints.transfer import Box, KeypointMatch, KeypointSet, sample_descriptors
 from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
@@ -35,9 +35,6 @@ NUM_REFINED_FRAMES = 5
 
 PATCHES_PER_CROP = 1024
 """Approximate number of feature patches per crop."""
-
-Box = tuple[int, int, int, int]
-"""Left, top, right and bottom of a crop, in pixels."""
 
 
 @validate_arguments
@@ -87,8 +84,7 @@ def extract_keypoints(run: Run) -> KeypointSet:
 
 def extract_point_features(xy: np.ndarray, image: np.ndarray, extractor: DinoV2) -> np.ndarray:
     """Extract (N, C) descriptors at (N, 2) points from a crop around them."""
-    box = _find_padded_box(xy, image)
-    return sample_descriptors(_extract_crop_features(image, box, extractor), box, xy)
+    return sample_descriptors(*_describe_crop(xy, image, extractor), xy)
 
 
 def locate_points(
@@ -114,10 +110,8 @@ def locate_points(
                 features = extractor.extract(np.array(store.frames[t]), patches)
             coarse.append((t, points.find(features, full_box)))
     best = dict(sorted(coarse, key=lambda item: -item[1].similarity.mean())[:NUM_REFINED_FRAMES])
-    refined = []
-    for t, image in select_frames(_read_enhanced_frames(run), best).items():
-        box = _find_padded_box(best[t].xy, image)
-        refined.append((t, points.find(_extract_crop_features(image, box, extractor), box)))
+    images = select_frames(_read_enhanced_frames(run), best)
+    refined = [(t, points.find(*_describe_crop(best[t].xy, images[t], extractor))) for t in images]
     return max(refined, key=lambda item: item[1].similarity.mean())
 
 
@@ -127,23 +121,19 @@ def select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[in
     return {t: image for t, image in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
 
 
-def _extract_crop_features(image: np.ndarray, box: Box, extractor: DinoV2) -> np.ndarray:
-    """Extract a (C, h, w) feature map from a crop of an (H, W, 3) uint8 image."""
-    left, top, right, bottom = box
-    crop = np.ascontiguousarray(image[top:bottom, left:right])
-    scale = np.sqrt(PATCHES_PER_CROP / (crop.shape[0] * crop.shape[1]))
-    return extractor.extract(crop, (round(scale * crop.shape[0]), round(scale * crop.shape[1])))
-
-
-def _find_padded_box(xy: np.ndarray, image: np.ndarray) -> Box:
-    """Return the padded bounding box of (N, 2) points within an image."""
+def _describe_crop(xy: np.ndarray, image: np.ndarray, extractor: DinoV2) -> tuple[np.ndarray, Box]:
+    """Return features (C, h, w) of an (H, W, 3) uint8 image around (N, 2) points, and their box."""
     height, width = image.shape[:2]
     low = xy.min(0)
     high = xy.max(0)
     margin = CROP_MARGIN_FRACTION * (high - low).max() + 16
     left, top = np.clip(low - margin, 0, (width - 32, height - 32)).astype(int).tolist()
     right, bottom = np.minimum(high + margin, (width, height)).astype(int).tolist()
-    return left, top, max(right, left + 32), max(bottom, top + 32)
+    right, bottom = max(right, left + 32), max(bottom, top + 32)
+    crop = np.ascontiguousarray(image[top:bottom, left:right])
+    scale = np.sqrt(PATCHES_PER_CROP / (crop.shape[0] * crop.shape[1]))
+    patches = round(scale * crop.shape[0]), round(scale * crop.shape[1])
+    return extractor.extract(crop, patches), (left, top, right, bottom)
 
 
 def _read_enhanced_frames(run: Run) -> Iterable[np.ndarray]:

@@ -23,7 +23,7 @@ from omni.geometry.coords import length, pixel_centers
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.limits import MAX_NAME_CHARACTERS
 
-__all__ = ["KeypointMatch", "KeypointSet", "sample_descriptors"]
+__all__ = ["Box", "KeypointMatch", "KeypointSet", "sample_descriptors"]
 
 NUM_RANSAC_TRIALS = 3000
 """Number of affine transforms sampled."""
@@ -54,6 +54,9 @@ MATCH_RADIUS_FRACTION = 0.2
 
 MIN_MATCH_PROBABILITY = 0.7
 """A match is ambiguous if less than this softmax mass lies within the match radius."""
+
+Box = tuple[float, float, float, float]
+"""Left, top, right and bottom of the area that patches cover, in pixels."""
 
 
 class _KeypointRecord(BaseModel):
@@ -109,14 +112,8 @@ class KeypointSet:
     xy: np.ndarray
     descriptors: np.ndarray
 
-    def find(
-        self, descriptors: np.ndarray, box: tuple[float, float, float, float]
-    ) -> KeypointMatch:
-        """Locate the keypoints in an image.
-
-        Args:
-            descriptors: (C, r, c) patch descriptors of the image.
-            box: Area (left, top, right, bottom) that the patches cover, in pixels.
+    def find(self, descriptors: np.ndarray, box: Box) -> KeypointMatch:
+        """Locate the keypoints in an image, given its (C, r, c) patch descriptors.
 
         Raises:
             OmniError: There are too few keypoints, or their descriptors come from another network.
@@ -211,12 +208,10 @@ class KeypointSet:
         )
 
 
-def sample_descriptors(
-    descriptors: np.ndarray, box: tuple[float, float, float, float], xy: np.ndarray
-) -> np.ndarray:
-    """Sample patch descriptors bilinearly at (N, 2) positions, replicating the border.
+def sample_descriptors(descriptors: np.ndarray, box: Box, xy: np.ndarray) -> np.ndarray:
+    """Sample (C, r, c) patch descriptors bilinearly at (N, 2) positions, replicating the border.
 
-    The patches are as in `KeypointSet.find`. The result (N, C) is float32 and has unit length.
+    The result (N, C) is float32 and has unit length.
     """
     left, top, right, bottom = box
     uv = torch.from_numpy((xy - (left, top)) / (right - left, bottom - top)).float()
