@@ -117,12 +117,13 @@ def propagate(
     with loading_libraries():
         from omni.apps.masks.propagation import list_object_labels, write_masks, write_mattes
         from omni.apps.shared.masks.annotations import (
+            Selection,
             describe_origin,
             label_selection,
             read_viewer_masks,
+            resolve_selection,
         )
         from omni.apps.shared.masks.outline import check_growth
-        from omni.apps.shared.masks.selection import Selection, resolve_selection
         from omni.storage.store import UNKNOWN_LABEL
         from omni.viz.selection import save_selection
 

@@ -1,7 +1,11 @@
-"""Read what the user selected: `--masks`, `--object`, `--label` and drawings in the viewer."""
+"""Read what the user selected: `--masks`, `--object`, `--label` and drawings in the viewer.
+
+Clicks reuse the masks of the objects that a run already knows.
+"""
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import reduce
 from pathlib import Path
 from typing import Literal
@@ -10,30 +14,32 @@ import numpy as np
 
 from omni.apps.shared.masks.detail import add_detail
 from omni.apps.shared.masks.logos import covers_static_logo
-from omni.apps.shared.masks.selection import (
-    Selection,
-    read_run_labels,
-    resolve_selection,
-    stack_labels,
-)
 from omni.apps.shared.masks.video import propagate_labels
 from omni.apps.shared.sampling import read_samples
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
 from omni.io.mask_arrays import MaskSource
 from omni.io.video.source import VideoSource
-from omni.pipeline import Run, open_run, require_label
-from omni.preprocess import Objects, resolve_masks
+from omni.pipeline import Run, is_preprocessed, open_run, require_label
+from omni.preprocess import (
+    Objects,
+    find_segmenter_weights,
+    match_known_objects,
+    parse_clicks,
+    resolve_masks,
+)
 from omni.storage.stage import FLOW
-from omni.storage.store import UNKNOWN_LABEL
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking import EditLog, get_labels
 from omni.viz.selection import save_selection
 
 __all__ = [
+    "Selection",
     "describe_origin",
     "label_selection",
     "list_viewer_images",
     "read_viewer_masks",
+    "resolve_selection",
     "select_objects",
     "select_target",
 ]
@@ -42,6 +48,28 @@ MAX_MASKED_FRACTION = 0.9
 """Masks that cover more of the frame are rejected, because too little background remains."""
 
 log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Selection:
+    """Selected objects as (H, W) uint8 labels by frame index. Either part may be empty.
+
+    Attributes:
+        annotated: Labels that were given or segmented, often of only a few frames.
+        known: Labels of the run's objects in all frames, starting with the clicked ones.
+    """
+
+    annotated: Mapping[int, np.ndarray] = field(default_factory=dict)
+    known: Mapping[int, np.ndarray] = field(default_factory=dict)
+
+    def combine(self) -> Mapping[int, np.ndarray]:
+        """Return both parts together, in the frames that have either."""
+        if not (self.annotated and self.known):
+            return self.annotated or self.known
+        frames = dict.fromkeys([*self.annotated, *self.known])
+        return PackedLabels(
+            (t, _stack_labels(self.annotated.get(t), self.known[t])) for t in frames
+        )
 
 
 def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:
@@ -70,6 +98,56 @@ def describe_origin(masks: MaskSource, folder: Path) -> str:
     """Say for a message where masks come from: a path, arrays, or else the run `folder`."""
     origin = folder if masks is None else masks
     return f"in {origin}" if isinstance(origin, Path | str) else "in the given arrays"
+
+
+def resolve_selection(
+    run: Path | str | None,
+    folder: Path,
+    source: VideoSource,
+    masks: MaskSource,
+    objects: Objects,
+    device: str | None,
+    on_validated: Callable[[], object] = lambda: None,
+) -> Selection:
+    """Load masks, or select the clicked objects: those of the run, and the others with SAM 2.
+
+    `run` is what was passed to `locate_run`, if the command needs the run anyway. It is then
+    preprocessed first, so that a click selects the same object as in later commands. Before that,
+    `on_validated` is called. The run `folder` need not exist.
+
+    Raises:
+        OmniError: See `resolve_masks`.
+    """
+    clicks = parse_clicks(objects, source, masks)
+    store = None
+    if any(click.is_point for click in clicks):
+        if is_preprocessed(folder, source):
+            run = folder
+        elif run is not None:
+            find_segmenter_weights()
+            on_validated()
+        if run is not None:
+            opened = open_run(run, source, FLOW, device)
+            opened.find_objects()
+            store = opened.store
+    if store is None or not (matches := match_known_objects(store, clicks)):
+        return Selection(resolve_masks(masks, objects, source, folder, device) or {})
+
+    table = np.zeros(UNKNOWN_LABEL + 1, np.uint8)
+    table[[*matches.values(), UNKNOWN_LABEL]] = [*matches, UNKNOWN_LABEL]
+    first = [clicks[number - 1].frame for number in matches]
+    known = PackedLabels((t, table[labels]) for t, labels in _read_run_labels(store, first))
+    is_complete = len(known) == len(source)
+    if not is_complete and len(matches) < len(clicks):  # one tracker must then follow all objects
+        return Selection(resolve_masks(None, objects, source, folder, device) or {})
+    for number, label in matches.items():
+        log.info(
+            "object %d at %s is the run's object %d (a box T,Y0,X0,Y1,X1 selects a part of it)",
+            *(number, clicks[number - 1], label),
+        )
+    if not is_complete:
+        return Selection(known)
+    return Selection(resolve_masks(None, objects, source, folder, device, matches) or {}, known)
 
 
 def select_objects(
@@ -164,7 +242,7 @@ def label_selection(
     if not selection.annotated:
         return known
     tracked = propagate_labels(run, enhanced, selection.annotated, unknown, device)
-    return map(stack_labels, tracked, known, strict=True) if selection.known else tracked
+    return map(_stack_labels, tracked, known, strict=True) if selection.known else tracked
 
 
 def select_target(
@@ -208,7 +286,7 @@ def _read_run_objects(
     opened.find_objects(required=label is None and opened.store.labels is None)
     if label is not None:
         require_label(get_labels(opened.store), label)
-    return PackedLabels(read_run_labels(opened.store))
+    return PackedLabels(_read_run_labels(opened.store))
 
 
 def _keep_selected(label_maps: Mapping[int, np.ndarray], label: int | None) -> PackedLabels:
@@ -228,3 +306,23 @@ def _is_logo_mask(masks: Mapping[int, np.ndarray], source: VideoSource) -> bool:
     if is_logo:
         log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")
     return is_logo
+
+
+def _read_run_labels(store: Store, first: Iterable[int] = ()) -> Iterator[tuple[int, np.ndarray]]:
+    """Yield the index and (H, W) labels of each frame that a run has labeled, `first` first."""
+    assert store.labels is not None
+    for t in dict.fromkeys([*sorted(first), *range(store.num_frames)]):
+        if (store.labels[t] != UNKNOWN_LABEL).any():
+            yield t, store.labels_to_video_size(store.labels[t])
+
+
+def _stack_labels(first: np.ndarray | None, second: np.ndarray) -> np.ndarray:
+    """Merge the (H, W) uint8 labels of different objects, of which `first` may be missing.
+
+    Smaller objects go on top, so that a ball is not lost in the mask of the hand that holds it.
+    """
+    if first is None:
+        return second
+    area = np.bincount(first.ravel(), minlength=256) + np.bincount(second.ravel(), minlength=256)
+    area[[UNKNOWN_LABEL, 0]] = area.max() + np.array([1, 2])
+    return np.where(area[second] < area[first], second, first)
