@@ -137,11 +137,8 @@ def render_canonical_image(
     object, unless the object has another pose in them. Unlike a slice of the volume, the result
     has the resolution of the video and no unobserved voxels.
 
-    Args:
-        field: The fitted field.
-        surface: Surface of the object.
-        labels: (H, W) uint8 labels of all objects by frame index.
-        read_frame: Returns the object's (H, W, 4) float32 image in one of `surface.frames`.
+    `labels` are (H, W) uint8 and cover all objects. `read_frame` returns the object's (H, W, 4)
+    float32 image in one of `surface.frames`.
 
     Returns:
         (H', W', 4) float32 image. Like the frames, it has straight alpha.

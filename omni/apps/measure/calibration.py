@@ -29,14 +29,9 @@ _FORMATS = {
 def calibrate(
     size: tuple[int, int], alignment: Alignment, scale: str, rectangle: str, axis: str
 ) -> Plane:
-    """Build the plane in which aligned positions are measured.
+    """Build the plane in which aligned positions are measured, in frames of `size` (H, W).
 
-    Args:
-        size: (H, W) of a frame.
-        alignment: Motion that is removed from the given points, as from the measured ones.
-        scale: Two points and their distance, as `T,Y,X:T,Y,X=42mm`, or an empty string.
-        rectangle: Four corners and a size such as `=210x297mm`, or an empty string.
-        axis: The origin and a point on the positive x axis, or an empty string.
+    The texts are as in `_FORMATS`, or empty. Their points are aligned like the measured ones.
 
     Raises:
         OmniError: A text is malformed, its points are degenerate or outside the video, or both

@@ -31,18 +31,10 @@ def draw_measurements(
     columns: Columns,
     curves: Sequence[Curve],
 ) -> Iterator[np.ndarray]:
-    """Name the points in each frame, and show distances and angles, or else speeds.
+    """Name the points in T frames (h, w, 3) of uint8 RGB; show distances and angles, or speeds.
 
-    Args:
-        frames: T frames (h, w, 3), uint8 RGB.
-        tracks: N tracks over the same frames, NaN where they are not measured. Interpolated
-            positions are not `visible`, and become rings.
-        names: Names of the tracks.
-        columns: Columns returned by `measure_kinematics`.
-        curves: Result of `list_curves`.
-
-    Yields:
-        Annotated uint8 RGB frames.
+    The `tracks` are NaN where they are not measured. Interpolated positions are not `visible`, and
+    become rings.
     """
     index = {name: k for k, name in enumerate(names)}
     shown = [curve for curve in curves if curve.quantity in ("distance", "angle")]

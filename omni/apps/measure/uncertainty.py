@@ -1,7 +1,7 @@
 """Propagate tracking errors through filtering and differentiation.
 
 The errors along a track are modeled as a first-order autoregressive process. Shapes: N points, T
-frames.
+frames with the timestamps `times` (T,).
 """
 
 from functools import lru_cache
@@ -146,7 +146,9 @@ def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np
     Positions that are not `visible` (N, T) take the covariance of the nearest visible frame. They
     are excluded from filtering, so their large errors must not affect their neighbors.
     """
-    covariances = np.stack([extend_values(*pair) for pair in zip(covariances, visible, strict=True)])
+    covariances = np.stack(
+        [extend_values(*pair) for pair in zip(covariances, visible, strict=True)]
+    )
     xx = covariances[..., :1, :1]
     yy = covariances[..., 1:, 1:]
     xy = covariances[..., :1, 1:]
@@ -183,12 +185,8 @@ def _measure_roughness(
 def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
     """Find the strongest low-pass filter that removes no more than the expected tracking noise.
 
-    Source: the discrepancy principle (Morozov, 1966).
-
-    Args:
-        raw: (T, 2) positions of one point, NaN where unknown.
-        sigma: (T,) their standard deviations.
-        times: (T,) timestamps.
+    The point has the positions `raw` (T, 2), NaN where unknown, and the standard deviations `sigma`
+    (T,). Source: the discrepancy principle (Morozov, 1966).
 
     Returns:
         The cutoff in cycles per unit of time; 0 (no filter) if the point moves too fast for any

@@ -44,16 +44,10 @@ class PaintLayer:
 
 
 def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -> list[PaintLayer]:
-    """Convert painted images to paint layers.
+    """Convert uint8, uint16 or float32 images by frame index to paint layers, in frame order.
 
-    Args:
-        images: Images by frame index; uint8, uint16 or float32. Each is either (H, W, 4) with
-            straight alpha, or an edited (H, W, 3) copy of the frame, from which the changes are
-            extracted.
-        video: Source video.
-
-    Returns:
-        One layer per image, in frame order.
+    An image is either (H, W, 4) with straight alpha, or an edited (H, W, 3) copy of its frame, from
+    which the changes are extracted.
 
     Raises:
         OmniError: A frame does not exist, an image is invalid, or nothing is painted.

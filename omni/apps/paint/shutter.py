@@ -69,10 +69,7 @@ def estimate_shutter(
 ) -> float:
     """Return the exposure time in frames, or 0 if nothing shows motion blur.
 
-    Args:
-        frames: Some (H, W, 3) uint8 frames of the video with their indices.
-        flow_graph: Stored flows.
-        region: Part of the video that the flows cover.
+    It is measured in some (H, W, 3) uint8 `frames` with their indices, within the flows' `region`.
     """
     rows = []
     for t, frame in frames:

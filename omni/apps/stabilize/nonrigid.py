@@ -72,15 +72,9 @@ def select_anchors(tracks: ShotTracks, frame: int) -> ShotTracks:
 
 
 def measure_displacements(anchors: ShotTracks, frame: int, matrices: np.ndarray) -> np.ndarray:
-    """Measure the offsets of the anchors from the positions that a rigid alignment predicts.
+    """Return the denoised offsets (N, T, 2) of the anchors from a rigid alignment; NaN if unknown.
 
-    Args:
-        anchors: Result of `select_anchors`.
-        frame: Index of the reference frame.
-        matrices: (T, 3, 3) homographies from each frame to the reference frame.
-
-    Returns:
-        (N, T, 2) denoised displacements; NaN where unknown.
+    That consists of the (T, 3, 3) `matrices` from each frame to the reference `frame`.
     """
     xy, sigma = anchors.get_observations()
     reference_xy = xy[:, frame]
@@ -97,9 +91,7 @@ def fit_displacement_field(
 ) -> Callable[[np.ndarray], np.ndarray]:
     """Fit a function from (..., 2) reference positions to their displacement in one frame.
 
-    Args:
-        anchors: (N, 2) positions in the reference frame.
-        displacements: (N, 2) displacements of the anchors; NaN where unknown.
+    The `anchors` (N, 2) of the reference frame have `displacements` (N, 2), NaN where unknown.
     """
     known = np.isfinite(displacements[:, 0])
     anchors = anchors[known]

@@ -10,18 +10,10 @@ __all__ = ["smooth_path"]
 def smooth_path(
     matrices: np.ndarray, times: np.ndarray, sigma: float, pivot: np.ndarray
 ) -> np.ndarray:
-    """Smooth a camera path by local linear regression (Cleveland, 1979) with Gaussian weights.
+    """Smooth (T, 3, 3) homographies by local linear regression (Cleveland, 1979).
 
-    A steady pan, roll or zoom is preserved up to the first and last frame.
-
-    Args:
-        matrices: (T, 3, 3) homographies.
-        times: (T,) ascending times.
-        sigma: Standard deviation of the weights, in the unit of `times`.
-        pivot: (2,) center of rotation and scaling, in the input coordinates of the matrices.
-
-    Returns:
-        (T, 3, 3) homographies.
+    A steady pan, roll or zoom is preserved up to the first and last frame. The Gaussian weights
+    have a `sigma` in the unit of the ascending `times` (T,). See `decompose_path` for the `pivot`.
     """
     parameters = decompose_path(matrices, pivot)
     smooth = np.empty_like(parameters)

@@ -115,19 +115,12 @@ def check_reference_points(tracks: ShotTracks, frame: int, model: MotionModel) -
 
 
 def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndarray:
-    """Fit the homographies that align the tracks of one shot to a reference frame.
+    """Fit the (T, 3, 3) homographies from each frame of one shot to the reference `frame`.
 
     Frames are first fitted outward from the reference frame. The homographies and the aligned
     positions are then refined alternately. Frames with too few visible points are interpolated.
     Where all tracks of a whole scene break, as in a whip pan, the alignment restarts on new ones.
-
-    Args:
-        tracks: Tracks that pass `check_reference_points`.
-        frame: Index of the reference frame.
-        model: Motion model to remove. For `warp`, only the similarity is fitted.
-
-    Returns:
-        (T, 3, 3) homographies from each frame to the reference frame.
+    The tracks must pass `check_reference_points`. For `warp`, only the similarity is fitted.
 
     Source: generalized Procrustes analysis (Gower, 1975) with Geman-McClure weights.
     """

@@ -11,9 +11,7 @@ __all__ = ["compose_path", "decompose_path"]
 def decompose_path(matrices: np.ndarray, pivot: np.ndarray) -> np.ndarray:
     """Convert (T, 3, 3) homographies to parameters that vary linearly in a steady camera motion.
 
-    Args:
-        matrices: (T, 3, 3) homographies.
-        pivot: (2,) center of rotation and scaling, in the input coordinates of the matrices.
+    `pivot` (2,) is the center of rotation and scaling, in the input coordinates of the matrices.
 
     Returns:
         (T, 8) parameters: position (2), log scale, angle, shear (2) and perspective (2).

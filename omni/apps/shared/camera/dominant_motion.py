@@ -46,19 +46,13 @@ MIN_WEIGHT = 1e-6
 
 
 def weigh_dominant_motion(xy: np.ndarray, visible: np.ndarray, noise: float) -> np.ndarray:
-    """Weight tracks by their agreement with the dominant motion.
+    """Return weights (N,) in (0, 1] for the agreement of tracks with the dominant motion.
 
     The dominant motion has the largest product of image area and spatial extent, which favors a
     background over the subject that it surrounds. The choice is propagated from the least ambiguous
     window, so an object that briefly covers most of the frame does not take over.
 
-    Args:
-        xy: (N, T, 2) positions in pixels.
-        visible: (N, T) bool.
-        noise: Typical tracking error in pixels.
-
-    Returns:
-        (N,) weights in (0, 1].
+    The positions `xy` (N, T, 2) and their typical error `noise` are in pixels. `visible` is (N, T).
     """
     count, frames = visible.shape
     centers = np.linspace(0, frames - 1, frames // WINDOW_STRIDE_FRAMES + 2).round().astype(int)

@@ -70,12 +70,8 @@ def add_detail(
 ) -> Iterator[np.ndarray]:
     """Yield finer (H, W) uint8 labels of each frame. Masks that the user gave stay as they are.
 
-    Args:
-        folder: Run folder, which caches SAM 2's work.
-        video: Contrast-enhanced source video.
-        known: (H, W) labels of some of the run's objects in every frame, with any numbers.
-        unknown: Label for uncertain pixels. If None, they get the most likely label.
-        device: Compute device. Defaults to the run's setting.
+    `known` has the (H, W) labels of some of the run's objects in every frame, with any numbers. The
+    run `folder` caches SAM 2's work. See `propagate_labels` for the rest.
     """
     store = Store(folder)
     region = store.region

@@ -32,11 +32,9 @@ ZERO_SHIFT = 4
 
 
 def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
-    """Test whether the edges under a mask stay in place while the rest of the scene moves.
+    """Test whether the edges under an (H, W) bool mask stay in place while the scene moves.
 
-    Args:
-        mask: (H, W) bool mask of the candidate region.
-        frames: About a dozen (H, W, 3) uint8 frames, spread over the video.
+    It needs about a dozen (H, W, 3) uint8 frames, spread over the video.
     """
     scale = min(1.0, MAX_SIDE_PX / max(mask.shape))
 

@@ -86,12 +86,10 @@ class MaskPropagator:
         return self._to_labels(t, self._compute_coarse_logits(t))
 
     def labels(self, t: int, frame: np.ndarray, unknown: int | None = None) -> np.ndarray:
-        """Predict the (H, W) uint8 labels of a frame. Annotated frames keep their annotation.
+        """Predict the (H, W) uint8 labels of frame `t`, given its (H, W, 3) uint8 RGB image.
 
-        Args:
-            t: Index of the frame.
-            frame: (H, W, 3) uint8 RGB image of the frame.
-            unknown: Label for uncertain pixels. If None, they get the most likely label.
+        Annotated frames keep their annotation. Uncertain pixels get the label `unknown` or, if that
+        is None, the most likely one.
         """
         if t in self.annotated and not is_partial(self.annotated[t]):
             return self.annotated[t]

@@ -41,15 +41,7 @@ MAX_SOLVER_ITERATIONS = 40
 
 
 def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
-    """Refine coarse foreground logits with the colors and edges of an image.
-
-    Args:
-        image: (H, W, 3) uint8 RGB image.
-        logits: (H, W) float32 coarse foreground logits.
-
-    Returns:
-        (H, W) float32 refined logits.
-    """
+    """Refine (H, W) float32 foreground logits by the colors and edges of a uint8 RGB image."""
     unary = logits + _compute_color_logits(image, logits)
     lab = cv2.cvtColor(image, cv2.COLOR_RGB2LAB).astype(np.float32)
     # A product sums a short last axis much faster than `sum`.
@@ -90,11 +82,8 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
 def discount_logits(logits: np.ndarray, region: np.ndarray) -> np.ndarray:
     """Scale the logits of a cue by how well it separates foreground from background.
 
-    The factor is Youden's J statistic, squared because neighboring pixels are correlated.
-
-    Args:
-        logits: Foreground logits of any shape.
-        region: Approximate bool foreground mask of the same shape, neither empty nor full.
+    The factor is Youden's J statistic, squared because neighboring pixels are correlated. `region`
+    is an approximate bool foreground mask of the logits' shape, neither empty nor full.
     """
     youden_index = float((logits[region] > 0).mean() - (logits[~region] > 0).mean())
     return logits * max(0.0, youden_index) ** 2
