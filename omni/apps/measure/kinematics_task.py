@@ -12,7 +12,6 @@ from typing import Any
 
 import numpy as np
 
-from omni.apps.measure.calibration import calibrate
 from omni.apps.measure.centers import track_centers
 from omni.apps.measure.drawing import draw_measurements
 from omni.apps.measure.dropped_frames import warn_about_dropped_frames
@@ -24,6 +23,7 @@ from omni.apps.measure.kinematics import (
     name_rate_unit,
 )
 from omni.apps.measure.options import CenterOptions, KinematicsOptions
+from omni.apps.measure.plane import calibrate
 from omni.apps.measure.plotting import Columns, list_curves, plot_measurements
 from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from omni.apps.shared.camera.camera_path import compose_path, decompose_path
+from omni.apps.shared.camera.motion_models import compose_path, decompose_path
 
 __all__ = ["smooth_path"]
 

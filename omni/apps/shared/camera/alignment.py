@@ -8,12 +8,13 @@ from dataclasses import dataclass, replace
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.apps.shared.camera.camera_path import compose_path, decompose_path
 from omni.apps.shared.camera.motion_models import (
     MIN_POINTS,
     NUM_ITERATIONS,
     MotionModel,
+    compose_path,
     constrains_model,
+    decompose_path,
     fit_transform,
 )
 from omni.apps.shared.covariance import propagate_covariance

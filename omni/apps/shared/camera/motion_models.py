@@ -1,4 +1,4 @@
-"""Robust weighted fits of 2D motion models to point correspondences."""
+"""Robust weighted fits of 2D motion models to point correspondences, and their parameters."""
 
 from typing import Literal, get_args
 
@@ -8,7 +8,7 @@ import numpy as np
 from omni.geometry.coords import length
 from omni.geometry.robust import geman_mcclure
 
-__all__ = ["MotionModel", "constrains_model", "fit_transform"]
+__all__ = ["MotionModel", "compose_path", "constrains_model", "decompose_path", "fit_transform"]
 
 MotionModel = Literal["translation", "similarity", "affine", "perspective", "warp"]
 """Motion model to remove. `warp` adds a non-rigid thin-plate spline to a similarity."""
@@ -75,8 +75,7 @@ def _solve_least_squares(
 ) -> np.ndarray:
     """Fit the (3, 3) transform between (N, 2) points by weighted linear least squares."""
     if model == "translation":
-        shift = np.average(target - source, axis=0, weights=weight)
-        return np.array([[1, 0, shift[0]], [0, 1, shift[1]], [0, 0, 1]])
+        return _make_translation(np.average(target - source, axis=0, weights=weight))
     # Center and scale the points to keep the equations well conditioned.
     centroid = np.average(source, axis=0, weights=weight)
     radii = length(source - centroid)
@@ -104,3 +103,41 @@ def _solve_least_squares(
         matrix = np.append(parameters, [0, 0, 1][len(parameters) - 6 :]).reshape(3, 3)
     matrix = np.linalg.inv(normalization) @ matrix @ normalization
     return matrix / matrix[2, 2]
+
+
+def decompose_path(matrices: np.ndarray, pivot: np.ndarray) -> np.ndarray:
+    """Convert (T, 3, 3) homographies to parameters that vary linearly in a steady camera motion.
+
+    Averaging matrix entries instead of these would shrink the image wherever it rotates.
+    `pivot` (2,) is the center of rotation and scaling, in the input coordinates of the matrices.
+
+    Returns:
+        (T, 8) parameters: position (2), log scale, angle, shear (2) and perspective (2).
+    """
+    centered = matrices @ _make_translation(pivot)
+    centered = centered / centered[:, 2:, 2:]
+    position = centered[:, :2, 2]
+    perspective = centered[:, 2, :2]
+    a, b, c, d = (centered[:, :2, :2] - position[..., None] * perspective[:, None]).reshape(-1, 4).T
+    # In complex notation, the linear part is z -> similarity * (z + shear * conj(z)).
+    similarity = (a + d + 1j * (c - b)) / 2
+    shear = (a - d + 1j * (c + b)) / 2 / similarity
+    log_scale = np.log(np.abs(similarity))
+    angle = np.unwrap(np.angle(similarity))
+    return np.column_stack([position, log_scale, angle, shear.real, shear.imag, perspective])
+
+
+def compose_path(parameters: np.ndarray, pivot: np.ndarray) -> np.ndarray:
+    """Invert `decompose_path`."""
+    log_scale, angle, shear_real, shear_imag = parameters[:, 2:6].T
+    similarity = np.exp(log_scale + 1j * angle)
+    shear = shear_real + 1j * shear_imag
+    columns = similarity[:, None] * np.stack([1 + shear, 1j * (1 - shear)], -1)
+    matrices = np.tile(np.eye(3), (len(parameters), 1, 1))
+    matrices[:, :, :2] = np.stack([columns.real, columns.imag, parameters[:, 6:]], 1)
+    matrices[:, :2] += parameters[:, :2, None] * matrices[:, 2:]
+    return matrices @ _make_translation(-pivot)
+
+
+def _make_translation(offset: np.ndarray) -> np.ndarray:
+    return np.array([[1, 0, offset[0]], [0, 1, offset[1]], [0, 0, 1]], np.float64)
