@@ -175,8 +175,6 @@ def _find_long_steps(velocities: np.ndarray) -> np.ndarray:
     expected = (before + after) / 2
     speed = length(expected)
     steady = (speed > MIN_STEP_PX) & (length(after - before) < MAX_VELOCITY_CHANGE * speed)
-    middle = middle[steady]
-    expected = expected[steady]
-    projection = (middle * expected).sum(-1) / speed[steady]
-    is_straight = projection > MIN_DIRECTION_COSINE * length(middle)
-    return is_straight & (projection > MIN_DROPPED_RATIO * speed[steady])
+    along = (middle * expected).sum(-1)[steady] / speed[steady]
+    is_straight = along > MIN_DIRECTION_COSINE * length(middle[steady])
+    return is_straight & (along > MIN_DROPPED_RATIO * speed[steady])

@@ -144,8 +144,8 @@ def measure_kinematics(
     for pair in distances:
         first, second = (motions[name] for name in pair)
         separation = first.derivatives[0] - second.derivatives[0]
-        error = _compute_length_error(separation, first.covariances[0] + second.covariances[0])
-        columns["_".join([*pair, "distance", unit])] = length(separation)
+        distance, error = _measure_length(separation, first.covariances[0] + second.covariances[0])
+        columns["_".join([*pair, "distance", unit])] = distance
         columns["_".join([*pair, "distance_se", unit])] = error
     for names in angles:
         own_columns = _tabulate_angle([motions[name] for name in names], times, time_unit)
@@ -247,14 +247,10 @@ def _tabulate_motion(motion: _Motion, unit: str, time_unit: str) -> dict[str, np
     position, velocity, acceleration = motion.derivatives
     position_error, velocity_error, acceleration_error = motion.covariances
     start = np.isfinite(position[:, 0]).argmax()
-    for order, (quantity, vector, error) in enumerate(
-        (
-            ("displacement", position - position[start], position_error + position_error[start]),
-            ("speed", velocity, velocity_error),
-            ("acceleration", acceleration, acceleration_error),
-        )
-    ):
-        add(quantity, order, length(vector), _compute_length_error(vector, error))
+    displacement_error = position_error + position_error[start]
+    add("displacement", 0, *_measure_length(position - position[start], displacement_error))
+    add("speed", 1, *_measure_length(velocity, velocity_error))
+    add("acceleration", 2, *_measure_length(acceleration, acceleration_error))
     heading = _normalize(velocity)
     normal = heading[:, ::-1] * (-1, 1)
     # An error of the heading turns the acceleration across the path into one along it.
@@ -284,9 +280,9 @@ def _normalize(vectors: np.ndarray) -> np.ndarray:
     return np.where(norms < 1e-12, np.sqrt(0.5), vectors / np.maximum(norms, 1e-12))
 
 
-def _compute_length_error(vectors: np.ndarray, covariances: np.ndarray) -> np.ndarray:
-    """Return the (T,) standard errors of the lengths of (T, 2) vectors, given their covariances."""
-    return np.sqrt(_propagate_variance(_normalize(vectors), covariances))
+def _measure_length(vectors: np.ndarray, covariances: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the (T,) lengths of (T, 2) vectors and their standard errors, given covariances."""
+    return length(vectors), np.sqrt(_propagate_variance(_normalize(vectors), covariances))
 
 
 def _propagate_variance(gradients: np.ndarray, covariances: np.ndarray) -> np.ndarray:

@@ -45,7 +45,7 @@ class Curve(NamedTuple):
         column_unit: Its unit in the columns, such as `deg_per_s`.
     """
 
-    points: tuple[str, ...]
+    points: Sequence[str]
     quantity: str
     column_unit: str
 
@@ -75,17 +75,12 @@ def list_curves(
     """List the curves of points, pairs and triples, given the units of length and time."""
     points = [[name] for name in names]
     return [
-        Curve(tuple(group), quantity, column_unit)
-        for quantity, column_unit, groups in (
-            ("x", unit, points),
-            ("y", unit, points),
-            ("speed", f"{unit}_per_{time_unit}", points),
-            ("acceleration_along", f"{unit}_per_{time_unit}2", points),
-            ("distance", unit, distances),
-            ("angle", "deg", angles),
-            ("angular_velocity", f"deg_per_{time_unit}", angles),
-        )
-        for group in groups
+        *(Curve(point, axis, unit) for axis in "xy" for point in points),
+        *(Curve(point, "speed", f"{unit}_per_{time_unit}") for point in points),
+        *(Curve(point, "acceleration_along", f"{unit}_per_{time_unit}2") for point in points),
+        *(Curve(pair, "distance", unit) for pair in distances),
+        *(Curve(triple, "angle", "deg") for triple in angles),
+        *(Curve(triple, "angular_velocity", f"deg_per_{time_unit}") for triple in angles),
     ]
 
 

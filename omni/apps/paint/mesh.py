@@ -170,42 +170,35 @@ def refine_mesh(
 
     `tolerance` is the smallest scale of the robust loss, in pixels.
     """
-    coarse_sigmas = LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS]
-    coarse = _descend_levels(mesh, tracks, weight, tolerance, coarse_sigmas)
+
+    def descend_levels(weight: np.ndarray, sigmas: tuple[float, ...]) -> np.ndarray:
+        """Add the robustly averaged residuals to the mesh, once for each Gaussian sigma."""
+        moved = mesh.copy()
+        tracked = (weight[0] > 0).astype(np.float32)
+        for sigma in sigmas:
+            residual = tracks - moved
+            distance = length(residual)
+            distance = np.maximum(distance, gaussian_filter1d(distance, WEIGHT_SIGMA_FRAMES, 0))
+            damping = DAMPING_WEIGHT * blur(tracked, sigma) / sigma**2 + 1e-3
+            radius = max(sigma, OUTLIER_SIGMA_CELLS)
+            for t in range(len(mesh)):
+                # The harmonic mean is small where a fair share of tracks agrees with the mesh.
+                closeness = blur(weight[t] / (distance[t] + tolerance / OUTLIER_FACTOR), radius)
+                robust = weight[t] * geman_mcclure(
+                    distance[t] * closeness / (blur(weight[t], radius) + 1e-12), OUTLIER_FACTOR
+                )
+                total = blur(robust, sigma) + damping
+                moved[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
+        return moved
+
+    coarse = descend_levels(weight, LEVEL_SIGMAS_CELLS[:NUM_COARSE_LEVELS])
     error = np.average(length(tracks - coarse), 0, weight + 1e-12)
     agreement = (weight[0] > 0) * geman_mcclure(error, tolerance)
     # Outliers at the border may be a limb or another face, so only enclosed ones are discarded.
     width = ISLAND_WIDTH_CELLS
     around = grey_closing(np.pad(agreement, width), (width, width))[width:-width, width:-width]
     weight = weight * (1 + agreement - around) ** 4
-    return _descend_levels(mesh, tracks, weight, tolerance, LEVEL_SIGMAS_CELLS)
-
-
-def _descend_levels(
-    mesh: np.ndarray,
-    tracks: np.ndarray,
-    weight: np.ndarray,
-    tolerance: float,
-    sigmas: tuple[float, ...],
-) -> np.ndarray:
-    """Add the robustly averaged residuals to a mesh, once for each Gaussian sigma."""
-    mesh = mesh.copy()
-    tracked = weight[0] > 0
-    for sigma in sigmas:
-        residual = tracks - mesh
-        distance = length(residual)
-        distance = np.maximum(distance, gaussian_filter1d(distance, WEIGHT_SIGMA_FRAMES, axis=0))
-        damping = DAMPING_WEIGHT * blur(tracked.astype(np.float32), sigma) / sigma**2 + 1e-3
-        radius = max(sigma, OUTLIER_SIGMA_CELLS)
-        for t in range(len(mesh)):
-            # The harmonic mean is small wherever a fair share of the tracks agrees with the mesh.
-            closeness = blur(weight[t] / (distance[t] + tolerance / OUTLIER_FACTOR), radius)
-            robust = weight[t] * geman_mcclure(
-                distance[t] * closeness / (blur(weight[t], radius) + 1e-12), OUTLIER_FACTOR
-            )
-            total = blur(robust, sigma) + damping
-            mesh[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
-    return mesh
+    return descend_levels(weight, LEVEL_SIGMAS_CELLS)
 
 
 def steady_shape(
