@@ -58,17 +58,11 @@ def write_labeled_frames(
     names: Sequence[str],
     xy: np.ndarray,
 ) -> Path:
-    """Write labeled frames of one video into a DeepLabCut project.
+    """Write labeled frames into `labeled-data/VIDEO` of a DeepLabCut project; return that folder.
 
-    Args:
-        project: Project folder. The scorer name comes from its `config.yaml`, if there is one.
-        video: Name of the video's folder in `labeled-data`.
-        images: F uint8 RGB images (H, W, 3), keyed by frame index.
-        names: Names of the N body parts.
-        xy: (F, N, 2) positions in pixels, NaN where not visible.
-
-    Returns:
-        The folder that contains the images and label tables.
+    The F uint8 RGB `images` (H, W, 3) are keyed by frame index. `xy` (F, N, 2) locates the N body
+    parts in pixels, and is NaN where they are not visible. The scorer name comes from the project's
+    `config.yaml`, if there is one.
 
     Raises:
         OmniError: pandas or PyTables is not installed, or a file cannot be written.

@@ -91,18 +91,10 @@ def draw_heatmap(
     limits: tuple[float, float],
     title: str,
 ) -> np.ndarray:
-    """Overlay color-coded values on a frame and append a color bar.
+    """Overlay color-coded values on an (H, W, 3) uint8 RGB frame; append a color bar of 48 rows.
 
-    Args:
-        frame: (H, W, 3) uint8 RGB frame.
-        positions: (R, C, 2) positions of the values in pixels.
-        values: (R, C) values. NaN values are not drawn.
-        side: Side length in pixels of the square drawn for each value.
-        limits: Lower and upper end of the color scale.
-        title: Caption of the color bar.
-
-    Returns:
-        (H + 48, W, 3) uint8 RGB image.
+    Each of the (R, C) `values` that is not NaN is a square of `side` pixels at its pixel position
+    (R, C, 2). The color scale spans the `limits`, and has the caption `title`.
     """
     low, high = limits
     known = np.isfinite(values) & np.isfinite(positions).all(-1)

@@ -5,7 +5,7 @@ most tracks have. But noise is about equally strong in all directions of its err
 strong at high frequencies as at the filter's cutoff, by the model of `uncertainty`. Real motion
 need not be either.
 
-Shapes: T frames of one point.
+Shapes: T frames of one point, with the timestamps `times` (T,).
 """
 
 import numpy as np
@@ -39,10 +39,8 @@ def measure_noise_share(raw: np.ndarray, roots: np.ndarray, times: np.ndarray) -
     That direction is either fixed, as across a vibration, or turns with the path, as across an
     uneven gait. Only directions and medians count, so that one jump cannot decide.
 
-    Args:
-        raw: (T, 2) tracked positions, NaN where unknown.
-        roots: (T, 2, 2) square roots of their covariances.
-        times: (T,) timestamps.
+    The positions `raw` (T, 2) are NaN where unknown. `roots` (T, 2, 2) are the square roots of
+    their covariances.
 
     Returns:
         The share of the jitter that is noise; 1 unless it clearly has a direction.

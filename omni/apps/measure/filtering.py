@@ -1,6 +1,6 @@
 """Gap filling and zero-phase low-pass filtering of tracks whose frames may be unevenly spaced.
 
-Shapes: N points, T frames.
+Shapes: N points, T frames with the increasing timestamps `times` (T,).
 
 Source: Winter, Biomechanics and Motor Control of Human Movement, 2009.
 """
@@ -73,11 +73,8 @@ def fill_gaps(
     Nothing is extrapolated. The error of a new position is that of the positions around the gap,
     plus the distance of the cubic from a straight line: the more a path bends, the less is known.
 
-    Args:
-        xy: (N, T, 2) positions, NaN where unknown.
-        covariances: (N, T, 2, 2) covariances of their errors.
-        times: (T,) increasing timestamps.
-        max_gap: Length of the longest gap to close, in frames. Dropped frames count too.
+    The positions `xy` (N, T, 2) are NaN where unknown, and have `covariances` (N, T, 2, 2). The
+    longest gap to close has `max_gap` frames, among which dropped frames count too.
 
     Returns:
         Copies of `xy` and `covariances` with the new positions, and the (N, T) mask of those.
@@ -114,10 +111,8 @@ def low_pass(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Filter each segment of a track between occlusions and long gaps in the recording.
 
-    Args:
-        positions: (T, 2), NaN where the point is occluded.
-        times: (T,) increasing timestamps.
-        cutoff: Cutoff frequency in cycles per unit of time; 0 disables the filter.
+    The `positions` (T, 2) are NaN where the point is occluded. The `cutoff` is in cycles per unit
+    of time, and 0 disables the filter.
 
     Returns:
         The positions (T, 2), and a mask (T,) of those that were filtered.

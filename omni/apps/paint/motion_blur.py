@@ -24,11 +24,8 @@ def blur_paint(
 ) -> tuple[np.ndarray, np.ndarray, tuple[slice, slice]]:
     """Average paint over the exposure, without smearing it over what stands in front.
 
-    Args:
-        layer: Premultiplied RGBA in the box of `warp`.
-        warp: Warp that produced it.
-        shutter: Exposure time in frames.
-        size: (H, W) of the frame.
+    `layer` is the premultiplied RGBA that `warp` produced in its box, in a frame of `size` (H, W).
+    `shutter` is the exposure time in frames.
 
     Returns:
         The layer, the coverage of the surface, and the larger box that they need.

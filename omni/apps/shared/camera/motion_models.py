@@ -47,19 +47,10 @@ def fit_transform(
     matrix: np.ndarray,
     iterations: int = NUM_ITERATIONS,
 ) -> np.ndarray:
-    """Refine a transform by iteratively reweighted least squares with Geman-McClure weights.
+    """Refine a (3, 3) `matrix` by iteratively reweighted least squares with Geman-McClure weights.
 
-    Args:
-        source: (N, 2) points in pixels.
-        target: (N, 2) corresponding points in pixels.
-        sigma: (N,) standard deviations in pixels.
-        prior: (N,) prior weights.
-        model: Motion model. For `warp`, only the similarity is fitted.
-        matrix: (3, 3) initial transform.
-        iterations: Number of reweighting steps.
-
-    Returns:
-        The (3, 3) transform from `source` to `target`.
+    It maps the (N, 2) points `source` to `target`, in pixels like their standard deviations `sigma`
+    (N,). `prior` (N,) holds their prior weights. For `warp`, only the similarity is fitted.
     """
     for _ in range(iterations):
         residuals = length(cv2.perspectiveTransform(source[None].astype(float), matrix)[0] - target)
