@@ -30,6 +30,9 @@ CORRELATION_TIME_FRAMES = 6.0
 CUBIC_RESIDUAL_KERNEL = np.array([1, -4, 6, -4, 1]) / 6
 """Kernel for the deviation of a sample from the cubic through its four neighbors."""
 
+DIFFERENCE_KERNEL = (-0.5, 0.0, 0.5)
+"""Kernel for a central difference."""
+
 JITTER_EXPONENT = 0.3
 """Errors of derivatives scale with this power of the ratio of observed to expected jitter."""
 
@@ -85,7 +88,7 @@ def propagate_errors(
         for order in range(3):
             scaled = roots[rows] * np.maximum(noise if order else 1.0, jump[rows])
             result[order][selected] = _filter_covariance(scaled, weights)[selected[rows]]
-            weights = _differentiate_kernel(weights) / interval
+            weights = np.convolve(weights, DIFFERENCE_KERNEL) / interval
     return result
 
 
@@ -116,12 +119,6 @@ def compute_cubic_residuals(positions: np.ndarray, times: np.ndarray) -> np.ndar
         neighbors = sliding_window_view(positions, size, axis=1)
         residuals[:, 2:-2] = np.einsum("ntck,tk->ntc", neighbors, weights)
     return residuals
-
-
-def _differentiate_kernel(weights: np.ndarray) -> np.ndarray:
-    """Convolve a filter kernel with a central difference."""
-    padded = np.pad(weights, 2)
-    return (padded[:-2] - padded[2:]) / 2
 
 
 def _filter_covariance(roots: np.ndarray, weights: np.ndarray) -> np.ndarray:
@@ -235,5 +232,5 @@ def compute_removed_variance(cutoff: float, order: int = 0) -> float:
     weights = -impulse_response(cutoff)
     weights[len(weights) // 2] += 1
     for _ in range(order):
-        weights = _differentiate_kernel(weights)
+        weights = np.convolve(weights, DIFFERENCE_KERNEL)
     return float(_filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0])

@@ -184,9 +184,8 @@ def refine_mesh(
             for t in range(len(mesh)):
                 # The harmonic mean is small where a fair share of tracks agrees with the mesh.
                 closeness = blur(weight[t] / (distance[t] + tolerance / OUTLIER_FACTOR), radius)
-                robust = weight[t] * geman_mcclure(
-                    distance[t] * closeness / (blur(weight[t], radius) + 1e-12), OUTLIER_FACTOR
-                )
+                relative = distance[t] * closeness / (blur(weight[t], radius) + 1e-12)
+                robust = weight[t] * geman_mcclure(relative, OUTLIER_FACTOR)
                 total = blur(robust, sigma) + damping
                 moved[t] += blur(robust[..., None] * residual[t], sigma) / total[..., None]
         return moved

@@ -94,7 +94,6 @@ def _extract_tone_mapped_edit(
     if cv2.absdiff(copy, shown).mean() >= cv2.absdiff(copy, reduce_to_8bit(background)).mean():
         return None
     colors, alpha = extract_edit(shown, copy)
-    signal = SRGB.convert(
-        (colors / 255).clip(0, 1), parse_cicp(video.tone_map.primaries, video.tone_map.transfer)
-    )
+    profile = parse_cicp(video.tone_map.primaries, video.tone_map.transfer)
+    signal = SRGB.convert((colors / 255).clip(0, 1), profile)
     return signal * white_level(background.dtype), alpha

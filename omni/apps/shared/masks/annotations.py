@@ -67,9 +67,8 @@ class Selection:
         if not (self.annotated and self.known):
             return self.annotated or self.known
         frames = dict.fromkeys([*self.annotated, *self.known])
-        return PackedLabels(
-            (t, _stack_labels(self.annotated.get(t), self.known[t])) for t in frames
-        )
+        stacked = ((t, _stack_labels(self.annotated.get(t), self.known[t])) for t in frames)
+        return PackedLabels(stacked)
 
 
 def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int, Path]:
