@@ -86,8 +86,7 @@ def layers(
         label,
         static_mask,
         device,
-        default_to_all=True,
-        detailed=True,
+        for_layers=True,
     )
     check_growth(labels, outline.grow)
     manifest = write_layers(

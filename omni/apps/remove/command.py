@@ -97,7 +97,7 @@ def inpaint(
 
     @cache
     def plan_output() -> EditOutput:
-        """Report conversions and encoder errors after input errors, but before the fit."""
+        """Report conversions and encoder errors after input errors, but before the tracking."""
         return EditOutput(
             out, source, "holes" if holes else "edited", encoding.codec, encoding.crf, still=still
         )

@@ -9,6 +9,7 @@ Shapes: h x w cells of the processed region. The size of an object is the square
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
 
 from omni.apps.shared.inpainting.hidden_outline import drop_slivers
@@ -121,13 +122,10 @@ class _PartFinder:
         loose &= keep_connected(parts, dilate(transients & is_own, margin / 2), min_fraction=0.5)
         # A post in front joins a paw to the scene, or parts it from the body, but its color tells.
         rare = transients & is_own & self._is_rare[bins]
+        rare = keep_connected(rare, cv2.erode(rare.view(np.uint8), np.ones((2, 2))) > 0)  # no edges
         parts = dilate(rare, margin)
         is_large = keep_connected(parts, rare, min_area=rules.max_piece_fraction * mask.sum())
-        loose |= (
-            keep_connected(parts, rare, min_area=2)
-            & ~is_large
-            & ~keep_connected(parts, rare & is_foreign)
-        )
+        loose |= parts & ~is_large & ~keep_connected(parts, rare & is_foreign)
         found[box] = ~dilate(~dilate(loose | mask[box], margin), margin) & dilate(loose, margin)
         return found
 

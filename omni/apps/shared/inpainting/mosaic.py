@@ -25,6 +25,9 @@ MIN_GAIN_FRACTION = 0.15
 ERROR_PER_FRAME = 0.004
 """Squared color error that is expected for each frame of distance, relative to the contrast."""
 
+MAX_ERROR = 0.3
+"""Limit on a cell's squared error. Beyond it, a post in front would favor views that show it."""
+
 SELECTIVITY = 1.0
 """Power of the inverse error by which candidates are weighted. Higher values blur less."""
 
@@ -103,7 +106,11 @@ class Mosaic:
         # Only half of the shading is forgiven, because a strong one suggests another surface.
         # Cells that cannot be compared count a little as mismatches, or no evidence would win.
         error = self._compare(hole.colors, cv2.addWeighted(view.sampled, 0.5, view.colors, 0.5, 0))
-        error = spread(np.where(compared, error, 1), compared + np.float32(1e-3) * hole.known, 2)
+        error = spread(
+            np.where(compared, error.clip(max=MAX_ERROR), 1),
+            compared + np.float32(1e-3) * hole.known,
+            2,
+        )
         error[~offered] = np.inf
         np.minimum(self.error, error, out=self.error)
         gap = max(1, abs(view.source - hole.t))

@@ -11,6 +11,9 @@ __all__ = ["blend_seam", "soften_outlines"]
 FADE_MARGINS = 2.0
 """Distance over which the mismatch at the seam falls to 1/e, in multiples of the margin."""
 
+OUTLIER_RATIO = 10.0
+"""Squared mismatch, relative to its median, of which only half is spread."""
+
 
 def blend_seam(
     fill: np.ndarray, frame: np.ndarray, mask: np.ndarray, context: np.ndarray, margin: int
@@ -40,7 +43,12 @@ def blend_seam(
     filled = measure_difference(fill, outer)
     to_object = measure_difference(frame, inner)
     keep = (np.minimum(filled, 2 * to_object) / (own + 1e-12) - 1).clip(0, 1) * ~mask
-    fill = fill + fade[..., None] * spread(frame - fill, context)
+    # A large mismatch is something in front. Only that is kept, and it must not bleed into the fill.
+    mismatch = measure_difference(frame, fill)
+    limit = OUTLIER_RATIO * np.median(mismatch[context] if context.any() else 0) + 1e-12
+    keep *= (spread(mismatch, context) / np.maximum(limit, 0.1 * mismatch)).clip(0, 1) ** 2
+    offset = spread((frame - fill) / (1 + mismatch / limit)[..., None], context)
+    fill = fill + fade[..., None] * offset
     return fill + keep[..., None] * (frame - fill)
 
 

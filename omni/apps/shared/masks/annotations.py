@@ -28,7 +28,7 @@ from omni.preprocess import (
     parse_clicks,
     resolve_masks,
 )
-from omni.storage.stage import FLOW
+from omni.storage.stage import FIT, FLOW
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking import EditLog, get_labels
 from omni.viz.selection import save_selection
@@ -158,15 +158,14 @@ def select_objects(
     label: int | None,
     static_mask: bool | None,
     device: str | None,
-    default_to_all: bool = False,
-    detailed: bool = False,
+    for_layers: bool = False,
     on_validated: Callable[[], object] = lambda: None,
 ) -> tuple[Run, PackedLabels, PackedLabels | None]:
     """Validate a selection of objects, then complete the run and track the masks if necessary.
 
-    `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
-    stands for all of the run's objects. With `detailed`, these get `add_detail`. `on_validated` is
-    called before the fit and the tracking. See `omni inpaint` for the other arguments.
+    `folder` and `source` are the result of `locate_run`. `for_layers`, an empty selection stands
+    for all of the run's objects, these get `add_detail`, and a new run is fitted. `on_validated` is
+    called before the tracking. See `omni inpaint` for the other arguments.
 
     Returns:
         The run; (H, W) uint8 labels by frame index, which are 0 outside the selected objects; and
@@ -182,7 +181,7 @@ def select_objects(
     label_maps = selection.combine()
     is_sparse = len(label_maps) <= 1 or bool(objects)
     is_unmasked = not label_maps and not EditLog(folder).image_paths("mask")
-    if is_unmasked and (default_to_all or label is not None):
+    if is_unmasked and (for_layers or label is not None):
         label_maps = _read_run_objects(run, source, label, device)
         if not any(labels.any() for labels in label_maps.values()):
             raise OmniError(
@@ -204,13 +203,14 @@ def select_objects(
         raise OmniError(f"the masks {origin} {problem}: mask only the objects")
     on_validated()
     save_selection(folder, source, selected)
-    opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
+    # First, so that it caches the propagated masks.
+    opened = open_run(run, source, FIT if for_layers else FLOW, device)
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
         mask = next(iter(selected.values()))
         selected = PackedLabels((t, mask) for t in range(len(source)))
     elif selection.known or static_mask is False or is_sparse:
         selection = selection if selection.known else Selection(label_maps)
-        tracked = label_selection(opened, source, selection, detailed, device=device)
+        tracked = label_selection(opened, source, selection, for_layers, device=device)
         label_maps = PackedLabels(enumerate(tracked))
         selected = _keep_selected(label_maps, label)
     if label is None or (is_unmasked and not is_sparse):

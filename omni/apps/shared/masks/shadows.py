@@ -132,7 +132,7 @@ class ShadowDetector:
     """Shadow detection for one object.
 
     A shadow is held as uint8 levels (h, w), which are 0 outside it. Inside, they are the brightness
-    that parts it from the lit surface, or 1 where it is too faint to be told by its brightness.
+    that parts it from the lit surface. Where it is too faint for that, they are 2, or 1 at its rim.
 
     Args:
         aligner: Views of 8-bit footage, in which all known objects are masked.
@@ -187,7 +187,7 @@ class ShadowDetector:
         joined = keep_connected(joined, core, rules.min_core_fraction * size**2)
         levels = np.zeros(self._footage.size, np.uint8)
         inside = ~dilate(~joined, rules.max_gap_cells / 2)
-        levels[box] = (hard * (middle - BLACK_OFFSET)).clip(1, 255) * inside
+        levels[box] = (hard * (middle - BLACK_OFFSET)).clip(1 + umbra, 255) * inside
         return levels
 
     def link_candidates(self, candidates: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
@@ -237,18 +237,20 @@ class ShadowDetector:
         gray = cv2.GaussianBlur(mean_channels(self._footage.get_colors(t)), (3, 3), 0)
         sources = self._footage.list_neighbors(t, rules.carry_gaps)
         carried = np.array([shadows[t], *(self._carry(shadows, s, t) for s in sources)])
-        shadow = (shadows[t] > 0) | (np.sum(gray < carried * (carried > 1), 0) >= 2)
+        # What is faint may be a misalignment, unless it lasts.
+        own = shadows[t] * ((shadows[t] > 2) | carried[1:3].any(0))
+        shadow = (own > 0) | (np.sum(gray < carried * (carried > 2), 0) >= 2)
         shadow |= (self._carry(shadows, t - 1, t) > 0) & (self._carry(shadows, t + 1, t) > 0)
         # Limbs move, so the shadow goes on wherever it is dark near those of the other frames.
-        level = np.where(shadows[t] > 1, shadows[t], carried.max(0))
-        is_dark = gray < spread(level.astype(np.float32), (shadows[t] > 1) + 1e-6 * (level > 1))
-        near = measure_distance(level > 1, exact=False) < rules.contact_radius * self._sizes[t]
+        level = np.where(shadows[t] > 2, shadows[t], carried.max(0))
+        is_dark = gray < spread(level.astype(np.float32), (shadows[t] > 2) + 1e-6 * (level > 2))
+        near = measure_distance(level > 2, exact=False) < rules.contact_radius * self._sizes[t]
         dark = dilate(~dilate(~is_dark | self._footage.get_masked(t), 1), 1)
         shadow |= keep_connected(dark & near, dilate(shadow, 1))
         radius = rules.max_gap_cells / 2
         closed = ~dilate(~dilate(shadow | self._masks[t], radius), radius) & dilate(shadow, radius)
         # A wide penumbra fades out beyond what can be measured.
-        soft = ~dilate(shadows[t] != 1, radius)
+        soft = ~dilate(own != 1, radius)
         fading = measure_distance(soft, exact=False) < radius + rules.fade_radius * self._sizes[t]
         shadow = dilate(closed, rules.margin_cells) | fading
         rim = dilate(shadow, 1) & ~shadow & ~self._footage.get_masked(t)

@@ -63,6 +63,7 @@ def estimate_shading(
     coarse = np.s_[step // 2 :: step, step // 2 :: step]
     black = BLACK_FRACTION * contrast
     ratio = np.log((target[coarse].clip(0) + black) / (source[coarse].clip(0) + black))
-    size = np.maximum.reduce(cv2.split(np.abs(ratio)))
-    ratio = spread(ratio, compared[coarse] * geman_mcclure(size, MAX_SHADING), 2)
-    return cv2.resize(np.exp(ratio.clip(-MAX_SHADING, MAX_SHADING)), compared.shape[::-1])
+    trust = geman_mcclure(np.maximum.reduce(cv2.split(np.abs(ratio))), MAX_SHADING)
+    # An outlier must not count even where it is alone, as a post that crosses a hole is.
+    ratio = spread(ratio * np.minimum(4 * trust, 1)[..., None], compared[coarse] * trust, 2)
+    return cv2.resize(np.exp(ratio), compared.shape[::-1])

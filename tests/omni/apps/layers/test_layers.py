@@ -153,7 +153,8 @@ def test_the_shadow_is_found_and_given_to_its_object(run, caplog):
     added = np.array(list(found.values())) * (LABELS == 0)
     for labels, shadow in zip(added, SHADOWS, strict=True):
         assert (labels[shadow] == 5).mean() > 0.95
-        assert (labels > 0).sum() < 1.6 * shadow.sum()  # with a margin of 2 px
+    # With a margin of 2 px. A dark spot beside the shadow may join it in single frames.
+    assert (added > 0).sum() < 1.5 * SHADOWS.sum()
     assert not (added == 2).any() and "shadow" not in caplog.text
 
 
