@@ -47,14 +47,9 @@ def restore_background(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Complete the background layer, which differs from the frame behind objects and in shadows.
 
-    Args:
-        frame: (H, W, 3) frame in its native values.
-        clean: The same with the objects and a margin around them removed.
-        mattes: Mattes of the objects.
-        shadows: (H, W) uint8 labels of their shadows, 0 elsewhere.
-
-    Returns:
-        The frame without halos, and the background, both like `frame`.
+    `frame` is (H, W, 3) in its native values, and `clean` is the same with the objects and a margin
+    around them removed. `shadows` are the (H, W) uint8 labels of their shadows, 0 elsewhere.
+    Returns the frame without halos, and the background, both like `frame`.
     """
     total = sum(mattes.values(), np.zeros(shadows.shape, np.float32))
     background = np.where(total[..., None] > 0, clean, frame)
@@ -106,13 +101,10 @@ def extract_objects(
 ) -> Iterator[tuple[int, np.ndarray]]:
     """Solve the colors of the objects of a frame, and the alpha of their shadows.
 
-    Args:
-        frame: (H, W, 3) float32 colors in the space in which they will be composited; white is 1.
-        background: The background in the same space. Both come from `restore_background`.
-        mattes: Mattes of the objects.
-        order: All labels in compositing order, from back to front.
-        shadows: (H, W) uint8 labels of their shadows, 0 elsewhere.
-        feather: Width in pixels of a border of the background with which the objects fade out.
+    `frame` and `background` come from `restore_background`, whose `shadows` these are, but are
+    (H, W, 3) float32 in the color space in which they will be composited; white is 1. `order` lists
+    all labels from back to front. The objects fade out with a border of `feather` pixels of the
+    background.
 
     Yields:
         The label and the (H, W, 4) float32 image, with straight alpha, of each visible object.

@@ -13,10 +13,7 @@ __all__ = ["LayerSpool"]
 class LayerSpool:
     """Images (H, W, C) by label and frame index, cropped to their last channel, which is alpha.
 
-    Args:
-        file: Temporary file, which several spools of one thread can share.
-        size: (H, W) of the images.
-        channels: C.
+    They have the `size` (H, W) and C `channels`. Spools of one thread can share a temporary `file`.
     """
 
     def __init__(self, file: IO[bytes], size: tuple[int, int], channels: int = 4):

@@ -43,10 +43,8 @@ SUBSETS_PER_BATCH = 256
 class SubsetMatcher:
     """Matcher that locates square subsets of a reference image in other images.
 
-    Args:
-        reference: (H, W) grayscale reference image.
-        points: (N, 2) subset centers, at pixel centers. Each subset must lie inside the image.
-        side: Odd side length of a subset in pixels.
+    `reference` is (H, W) grayscale. The subsets lie inside it, have an odd `side` in pixels, and
+    their centers `points` (N, 2) are at pixel centers.
     """
 
     def __init__(self, reference: np.ndarray, points: np.ndarray, side: int):
@@ -57,12 +55,9 @@ class SubsetMatcher:
     def find(
         self, image: np.ndarray, start: np.ndarray, gradient: np.ndarray
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Refine the positions of the subsets in a deformed image.
+        """Refine the positions of the subsets in a deformed (H, W) grayscale image.
 
-        Args:
-            image: (H, W) grayscale image.
-            start: (N, 2) initial positions in pixels.
-            gradient: (N, 2, 2) initial deformation gradients.
+        The search begins at `start` (N, 2), in pixels, with the deformation `gradient` (N, 2, 2).
 
         Returns:
             Positions (N, 2) and their zero-mean normalized cross-correlation (N,). Only the part of

@@ -87,12 +87,9 @@ def find_uneven_steps(
 ) -> tuple[list[int], list[int]]:
     """Compare each step of a video with the steps before and after it.
 
-    Args:
-        frames: T frames (h, w, 3), uint8 RGB.
-        times: (T,) increasing timestamps.
-        xy: (N, T, 2) tracks at `REFERENCE_SIDE_PX`, NaN where unknown. They stand in for objects
-            that are too small or too fast for the flow.
-        cache: Keeps what the frames show for the next call.
+    The T uint8 RGB `frames` (h, w, 3) have increasing `times` (T,). Tracks `xy` (N, T, 2), at
+    `REFERENCE_SIDE_PX` and NaN where unknown, stand in for objects that are too small or too fast
+    for the flow. `cache` keeps what the frames show for the next call.
 
     Returns:
         The indices of the frames after which a frame seems to be dropped, and to be repeated.

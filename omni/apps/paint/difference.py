@@ -47,9 +47,7 @@ LUMA_WEIGHTS = ((0.299, 0.587, 0.114), (0.2126, 0.7152, 0.0722), (0.2627, 0.678,
 def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Separate an edit from the frame that it was made on.
 
-    Args:
-        frame: (H, W, 3) original frame; uint8, uint16 or float32.
-        copy: (H, W, 3) edited copy, on the same scale of values.
+    The frame and its edited copy are (H, W, 3) uint8, uint16 or float32, on one scale of values.
 
     Returns:
         The copy's colors (H, W, 3) without the global color shift, on the frame's scale, and the

@@ -78,13 +78,8 @@ def blur(values: np.ndarray, sigma: float) -> np.ndarray:
 def fit_global_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray) -> np.ndarray:
     """Move a mesh by one robust affine transform per frame, or a simpler one for a line or a dot.
 
-    Args:
-        nodes: (R, C, 2) positions in the painted frame.
-        tracks: (T, R, C, 2) tracked positions.
-        weight: (T, R, C) reliability of the tracks; zero only for nodes without a track.
-
-    Returns:
-        (T, R, C, 2) positions of the nodes.
+    The `nodes` (R, C, 2) of the painted frame have `tracks` (T, R, C, 2), whose reliability is
+    `weight` (T, R, C): zero only for nodes without a track. Returns their positions (T, R, C, 2).
     """
     index = _sample_tracks(weight)
     source = nodes[index].astype(float)

@@ -107,12 +107,9 @@ class _Warped(NamedTuple):
 class Painter:
     """Paint that is attached to the surfaces under it. Creating a painter tracks them.
 
-    Args:
-        run: Run of the video.
-        layers: Paint of one or more painted frames.
-        rigid: Move each connected patch of paint by one homography.
-        max_tracks: Approximate limit on the number of tracks under the paint of a painted frame.
-        shutter: Exposure time in frames, over which the paint is blurred.
+    With `rigid`, each connected patch of paint moves by one homography. `max_tracks` roughly limits
+    the number of tracks under the paint of a painted frame. The paint is blurred over `shutter`,
+    the exposure time in frames.
     """
 
     def __init__(
@@ -203,15 +200,8 @@ class Painter:
     def render(self, t: int, background: np.ndarray, keep_light: bool = False) -> np.ndarray:
         """Warp the paint to a frame, blending painted frames by visibility and temporal distance.
 
-        A painted frame gets only its own paint.
-
-        Args:
-            t: Index of the target frame.
-            background: (H, W, 3) unpainted target frame.
-            keep_light: Apply the brightness changes of the underlying surface to the paint.
-
-        Returns:
-            (H, W, 4) float32 premultiplied RGBA.
+        Returns (H, W, 4) float32 premultiplied RGBA for the unpainted (H, W, 3) `background` of
+        frame `t`, which gets only its own paint if it has any. See `paint_frames` for `keep_light`.
         """
         return self._render(t, background, keep_light)[0]
 

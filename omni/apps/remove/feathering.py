@@ -22,12 +22,8 @@ def feather_fills(
 ) -> Iterator[InpaintedFrame]:
     """Blend inpainted frames into the originals, within `width` pixels around the masks.
 
-    Args:
-        results: Frames in which the masks and that border were filled.
-        source: The original video.
-        indices: Consecutive indices of the frames.
-        masks: (H, W) masks by frame index, inside which the fill stays opaque.
-        width: Width of the border.
+    `results` are the frames at the consecutive `indices` of `source`, with the masks and that
+    border filled. Inside the (H, W) `masks`, given by frame index, the fill stays opaque.
     """
     originals = replace(source, frames=source.frames[indices[0] : indices[-1] + 1]).native_frames()
     for result, t, original in zip(results, indices, originals, strict=True):

@@ -47,10 +47,8 @@ def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
 def spread(values: np.ndarray, weight: np.ndarray, smoothing: int = 0) -> np.ndarray:
     """Average weighted values with a heavy-tailed kernel, which also fills the gaps between them.
 
-    Args:
-        values: (H, W) or (H, W, C) float32 values.
-        weight: (H, W) nonnegative weights. If all are zero, so is the result.
-        smoothing: Number of the finest pyramid levels to leave out.
+    The float32 values are (H, W) or (H, W, C). If the nonnegative (H, W) weights are all zero, so
+    is the result. `smoothing` is the number of the finest pyramid levels to leave out.
     """
     weight = weight.astype(np.float32)
     levels = [cv2.merge([*(channel * weight for channel in cv2.split(values)), weight])]

@@ -39,12 +39,10 @@ def write_table(
 ) -> None:
     """Write a table and its metadata atomically.
 
-    Args:
-        path: Output file. A `.csv` file has the metadata beside it (see `list_table_files`); a
-            `.parquet` file has it in the schema metadata under `omni`.
-        columns: One-dimensional arrays of equal length, keyed by name. NaN is an empty CSV cell.
-        metadata: JSON-serializable description of the table, such as its units.
-        as_comment: Put the metadata of a `.csv` file into its first line instead.
+    The `columns` are one-dimensional and equally long; NaN is an empty CSV cell. The `metadata`,
+    such as units, must be JSON-serializable. A `.parquet` file has it in the schema metadata under
+    `omni`, and a `.csv` file beside it (see `list_table_files`) or, `as_comment`, in its first
+    line.
 
     Raises:
         OmniError: Parquet is requested without pyarrow, or the file cannot be written.

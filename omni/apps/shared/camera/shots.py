@@ -45,12 +45,9 @@ def select_shot_tracks(
     Logs a warning where the target is missing or lost, and for each shot that is left out because
     its background has too few tracks.
 
-    Args:
-        run: Preprocessed run.
-        frame: Index of the reference frame. Other shots use the frame of their first query or,
-            without queries, their first frame.
-        model: Motion model that the tracks must determine.
-        target: Tracks over all frames. None selects the background.
+    `target` has tracks over all frames, which must determine the `model`; None selects the
+    background. `frame` is the index of the reference frame. Other shots use the frame of their
+    first query or, without queries, their first frame.
 
     Returns:
         For each shot, its tracks and the index of its reference frame within the shot.

@@ -44,11 +44,8 @@ def find_carrier(
 ) -> np.ndarray:
     """Return uint8 labels (h, w) that are 1 on what adjoins the masks of a frame and moves along.
 
-    Args:
-        flow: The masked video and its motion.
-        aligner: The motion of its background.
-        labeled: Functions that return the labels (h, w) of the objects that are known already.
-        t: Index of the frame.
+    `flow` holds the masked video and its motion, and `aligner` the motion of its background. The
+    functions in `labeled` return the labels (h, w) of the objects that are known already.
     """
     masked = flow.footage.get_masked(t)
     carrier = np.zeros(masked.shape, np.uint8)

@@ -24,11 +24,8 @@ MIN_REPORTED_FRACTION = 0.2
 class Removal:
     """The removal of masked objects from the video of a run.
 
-    Args:
-        run: Run that provides the video and its motion.
-        masks: (H, W) masks of the objects by frame index. Other frames do not show them.
-        others: (H, W) uint8 labels by frame index of objects that stay, besides the run's own.
-        plates: Clean plates by frame index; see `Inpainter`.
+    By frame index, `masks` (H, W) mark the objects, which other frames do not show; `others` are
+    (H, W) uint8 labels of objects that stay, besides the run's own; `plates` are for `Inpainter`.
     """
 
     def __init__(

@@ -23,12 +23,8 @@ def blend_seam(
     The margin around the mask is replaced to remove the object's soft edge. A pixel of it is kept
     if it continues what lies beyond the margin, such as a post in front of the object.
 
-    Args:
-        fill: (H, W, 3) float32 image without the object.
-        frame: (H, W, 3) float32 image with the object.
-        mask: (H, W) bool mask of the object.
-        context: (H, W) bool mask of the pixels beyond the margin that `fill` predicts.
-        margin: Width of the margin in pixels.
+    `fill` and `frame` are (H, W, 3) float32, without and with the object of the (H, W) bool `mask`.
+    `context` marks the pixels beyond the `margin`, a width in pixels, that `fill` predicts.
     """
     dilated = dilate(mask, margin)
     depth = measure_distance(~dilated, exact=False).clip(max=sum(mask.shape))

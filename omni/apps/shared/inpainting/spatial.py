@@ -57,13 +57,8 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
 def inpaint_spatial(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray) -> np.ndarray:
     """Fill pixels smoothly at 8-bit precision (Telea, 2004).
 
-    Args:
-        image: (H, W, 3) float32 image with any value range.
-        missing: (H, W) bool mask of the pixels to fill.
-        excluded: (H, W) bool mask of the pixels not to copy from, such as moving objects.
-
-    Returns:
-        The filled (H, W, 3) image.
+    The image is (H, W, 3) float32 with any value range, as is the result. (H, W) bool masks mark
+    the `missing` pixels, and the `excluded` ones not to copy from, such as moving objects.
     """
     quantized, restore = _quantize(image, missing, excluded)
     unknown = missing if (missing | excluded).all() else missing | excluded

@@ -71,10 +71,8 @@ def _stays_aligned(gradients: np.ndarray, logo: np.ndarray, directions: np.ndarr
 
     An object that the camera follows drifts, rotates or changes in size.
 
-    Args:
-        gradients: (T, H, W, 2) image gradients.
-        logo: (H, W) bool, marking N edge pixels.
-        directions: (N, 2) unit gradients of those pixels.
+    `gradients` (T, H, W, 2) are those of the images. The (H, W) bool mask `logo` marks N edge
+    pixels, whose unit gradients are the `directions` (N, 2).
     """
     y, x = np.nonzero(logo)
     padded = np.pad(gradients, ((0, 0), (1, 1), (1, 1), (0, 0)))

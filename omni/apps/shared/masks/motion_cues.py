@@ -53,13 +53,8 @@ MAX_MOTION_LOGIT = 4.0
 def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> np.ndarray:
     """Compute foreground logits from the motion of each pixel relative to the background.
 
-    Args:
-        t: Index of the frame.
-        flow_graph: Stored flows.
-        logits: (H, W) float32 coarse foreground logits.
-
-    Returns:
-        Logits on a grid with spacing `GRID_STEP_PX`; 0 where flow is unreliable or uninformative.
+    `logits` are the coarse (H, W) float32 ones of frame `t`. The result is on a grid with spacing
+    `GRID_STEP_PX`, and is 0 where flow is unreliable or uninformative.
     """
     grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     size = grid.shape[:2]

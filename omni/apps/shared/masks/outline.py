@@ -25,11 +25,8 @@ def find_bridges(kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: f
 
     A white sock on white sand has no color of its own, but the hoof below shows that it is there.
 
-    Args:
-        kept: (h, w) bool mask that the colors of the image have made of `mask`.
-        mask: (h, w) bool mask of the object.
-        limbs: (h, w) bool mask of the middle of its thin parts.
-        scale: Size of the frame relative to a short side of 480.
+    Of the (h, w) bool masks, `kept` is what the colors of the image have made of `mask`, and
+    `limbs` is the middle of its thin parts. `scale` is the frame's short side relative to 480.
     """
     bridges = np.zeros_like(mask)
     lost = mask & ~kept & dilate(limbs & ~dilate(kept, max(1, scale)), 3 * max(1, scale))

@@ -52,15 +52,10 @@ def propagate_labels(
 ) -> Iterator[np.ndarray]:
     """Label every frame, using SAM 2 if it is available and optical flow otherwise.
 
-    Args:
-        run: Open run, or a run folder. The video is preprocessed into it only if flow is needed.
-        video: Contrast-enhanced source video.
-        masks: (H, W) uint8 labels by frame index.
-        unknown: Label for uncertain pixels. If None, they get the most likely label.
-        device: Compute device, unless the run is open. Defaults to the run's setting.
-
-    Returns:
-        An iterator over (H, W) uint8 labels, which are 0 outside the processed region.
+    Takes the contrast-enhanced `video` and (H, W) uint8 `masks` by frame index, and returns such
+    labels, which are 0 outside the processed region. Uncertain pixels get the label `unknown`, or
+    else the most likely one. If `run` is a folder, the video is preprocessed into it only if flow
+    is needed, and `device` overrides the run's setting.
 
     Raises:
         OmniError: The masks show no object.

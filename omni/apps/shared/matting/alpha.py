@@ -69,12 +69,9 @@ def solve_alpha(
 ) -> np.ndarray:
     """Return the (h, w) float32 alpha of an object.
 
-    Args:
-        image: (h, w, 3) float32 colors, of which the brightest are about 1.
-        mask: (h, w) bool mask of the object, which may be a few pixels off.
-        backdrop: What other frames show behind it, in the same units.
-        excluded: (h, w) bool mask of what stands in front of it.
-        scale: Size of the frame relative to a short side of 480.
+    The (h, w, 3) float32 `image` and its `backdrop` have their brightest colors at about 1. The
+    (h, w) bool `mask` may be a few pixels off, and `excluded` marks what stands in front of the
+    object. `scale` is the size of the frame relative to a short side of 480.
     """
     mask = mask & ~excluded
     if excluded.any():  # the rim of an occluder is no thin part of the object

@@ -35,13 +35,8 @@ def fit_color_models(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Describe the samples nearest to N pixels, and those of a wider area.
 
-    Args:
-        image: (h, w, 3) float32 colors.
-        weight: (h, w) weight of each as a sample.
-        pixels: The pixels to describe.
-
-    Returns:
-        The narrow and the wide model, each (N, 9) float32.
+    Each color of the (h, w, 3) float32 `image` has an (h, w) `weight` as a sample. Returns the
+    narrow and the wide model, each (N, 9) float32.
     """
     weight = weight.astype(np.float32)
     planes = cv2.split(image)

@@ -65,15 +65,10 @@ def find_occluders(
 ) -> np.ndarray:
     """Return the (h, w) bool mask of the occluders in a box of frame `t`.
 
-    Args:
-        frames: (T, H, W, 3) frames. Floats are linear light.
-        covered: (T, H, W) bool masks of the objects with a margin.
-        t: Frame index.
-        span: Frames around it whose masks can be trusted.
-        mask: (h, w) bool mask of the objects in the box.
-        box: Rows and columns.
-        white: Value of the brightest colors.
-        scale: Size of the frames relative to 480 rows.
+    `frames` (T, H, W, 3) have their brightest colors at `white`, and floats are linear light.
+    `covered` (T, H, W) marks the objects with a margin, and can be trusted in the `span` around
+    `t`. `mask` (h, w) marks them in the box. `scale` is the size of the frames relative to 480
+    rows.
     """
     image = np.nan_to_num(frames[t][box].astype(np.float32), posinf=white, neginf=0)
     unit = np.full(mask.shape, white, np.float32)

@@ -68,11 +68,9 @@ def reshape_mattes(mattes: Mattes, grow: int, feather: int) -> Mattes:
 
 
 class Matter:
-    """Estimator of the mattes of any frame.
+    """Estimator of the mattes of any of the (T, H, W, 3) `frames`, in their native values.
 
-    Args:
-        frames: (T, H, W, 3) frames in their native values.
-        covered: (T, H, W) bool masks of all objects with a margin of `COVER_MARGIN_PX`.
+    `covered` holds the (T, H, W) bool masks of all objects with a margin of `COVER_MARGIN_PX`.
     """
 
     def __init__(self, frames: np.ndarray, covered: np.ndarray):
