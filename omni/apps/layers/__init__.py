@@ -1,8 +1,7 @@
 """Split a video into RGBA objects and a clean background.
 
 `writing` mattes the objects, removes them to get the background, and solves the colors of both by
-`separation`, with a `spool` on disk. Their order comes from `depth_order`, and their canonical
-images from `object_surfaces`.
+`separation`. Their order comes from `depth_order`, and canonical images from `object_surfaces`.
 """
 
 import lazy_loader

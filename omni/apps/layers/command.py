@@ -62,46 +62,27 @@ def layers(
     outline.check()
     check_inputs(run, objects=objects, device=device, masks=masks)
     with loading_libraries():
-        from omni.apps.layers.writing import (
-            MANIFEST_NAME,
-            check_folder,
-            plan_background,
-            write_layers,
-        )
+        from omni.apps.layers import writing
         from omni.apps.shared.masks.annotations import select_objects
         from omni.apps.shared.masks.outline import check_growth
 
-    check_folder(out, run, masks, video)
+    writing.check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
     if format == "auto":
         format = "exr" if next(source.native_frames()).dtype.kind == "f" else "png"
     known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
-    background = plan_background(out, source, format, known_labels)
+    background = writing.plan_background(out, source, format, known_labels)
+    selection = masks, objects, label, static_mask
     opened, labels, others = select_objects(
-        run,
-        folder,
-        source,
-        masks,
-        objects,
-        label,
-        static_mask,
-        device,
-        for_layers=True,
+        run, folder, source, *selection, device, for_layers=True
     )
     check_growth(labels, outline.grow)
-    manifest = write_layers(
-        opened,
-        out,
-        background,
-        labels,
-        others,
-        format=format,
-        with_shadow=with_shadow,
-        outline=outline,
+    manifest = writing.write_layers(
+        opened, out, background, labels, others, format, outline, with_shadow
     )
     for layer in manifest["layers"]:
         print_result(f"{layer['name']:<12}{out / layer['path']}")
-    print_result(f"{'manifest':<12}{out / MANIFEST_NAME}")
+    print_result(f"{'manifest':<12}{out / writing.MANIFEST_NAME}")
     print_unseen(out, manifest["unseen_fraction"])
     return manifest
 

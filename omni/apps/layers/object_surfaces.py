@@ -90,9 +90,8 @@ def find_object_surfaces(
             # The mean depth may lie between two bands, where the volume is empty.
             depth = int(np.bincount(depths.round().astype(int)).argmax())
             bounds = _find_bounds(crops[key] == label, label) + region.corner
-            surfaces.append(
-                ObjectSurface(label, time, span, frames, depth, float(depths.mean()) / back, bounds)
-            )
+            relative = float(depths.mean()) / back
+            surfaces.append(ObjectSurface(label, time, span, frames, depth, relative, bounds))
     return surfaces
 
 

@@ -155,9 +155,8 @@ def _unmix(
     excess = np.abs(difference) - COLOR_TOLERANCE * np.abs(frame).max(-1, keepdims=True)
     headroom = np.where(difference > 0, white - background, background - black)
     for damping in HIGHLIGHT_DAMPINGS:
-        needed = (
-            excess * headroom / (headroom**2 + np.float32(damping**2) * (difference > 0) + 1e-12)
-        )
+        penalty = np.float32(damping**2) * (difference > 0)
+        needed = excess * headroom / (headroom**2 + penalty + 1e-12)
         alpha = needed.max(-1).clip(matte, 1)[..., None]
         colors = (frame + difference * (1 / np.maximum(alpha, 1e-6) - 1)).clip(black, white)
         if np.square(alpha * (colors - background) - difference).sum() <= max_error:

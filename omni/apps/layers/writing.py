@@ -6,9 +6,10 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from itertools import combinations
+from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any
+from typing import IO, Any
 
 import numpy as np
 
@@ -20,7 +21,6 @@ from omni.apps.layers.object_surfaces import (
     sort_by_depth,
 )
 from omni.apps.layers.separation import extract_objects, restore_background
-from omni.apps.layers.spool import LayerSpool
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame
 from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.shadows import label_shadows
@@ -28,7 +28,7 @@ from omni.apps.shared.matting.video import estimate_mattes, reshape_mattes
 from omni.apps.shared.options import OutlineOptions
 from omni.apps.shared.output import EditOutput
 from omni.errors import OmniError
-from omni.geometry.labels import PackedLabels
+from omni.geometry.labels import PackedLabels, find_bounding_box
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
@@ -78,10 +78,9 @@ def write_layers(
     background: EditOutput,
     labels: PackedLabels,
     others: PackedLabels | None,
-    *,
     format: str,
-    with_shadow: bool,
     outline: OutlineOptions,
+    with_shadow: bool,
 ) -> dict[str, Any]:
     """Write the layers of the result of `select_objects`, and return the manifest."""
     source = run.video
@@ -110,42 +109,74 @@ def write_layers(
     try:
         (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
         with TemporaryFile(dir=out) as file:
-            spool = LayerSpool(file, source.size)
-            mattes = LayerSpool(file, source.size, channels=1)
+            spool = _Spool(file, source.size)
+            mattes = _Spool(file, source.size, channels=1)
             holes = PackedLabels(_spool_mattes(source, labels, shadows, outline.grow, mattes))
             removal = Removal(run, holes, others)
-            inpainted = removal.render(range(len(source)))
+            clean = removal.render(range(len(source)))
             frames = _split_frames(
-                source,
-                inpainted,
-                mattes,
-                shadows,
-                outline.feather,
-                order,
-                surfaces,
-                background,
-                spool,
+                source, clean, mattes, shadows, outline.feather, order, surfaces, background, spool
             )
             with progress_bar("separating", len(source), unit="frames") as bar:
                 background.write(with_progress(report_read_errors(frames), bar.update))
-            with progress_bar(
-                "layers", len(order) * len(source) + len(surfaces), unit="images"
-            ) as bar:
+            num_images = len(order) * len(source) + len(surfaces)
+            with progress_bar("layers", num_images, unit="images") as bar:
                 for k in order:
                     output = EditOutput(out / entries[k]["path"], source, "matted", _CODECS[format])
                     images = map(partial(spool.read, k), range(len(source)))
                     output.write(with_progress(images, bar.update))
                 for surface, still in with_progress(zip(surfaces, stills, strict=True), bar.update):
-                    _write_canonical(out / still["path"], run, surface, labels, spool, dtype)
+                    read_frame = partial(spool.read, surface.label)
+                    image = render_canonical_image(run.field, surface, labels, read_frame)
+                    _write_canonical(out / still["path"], image, dtype)
                     entries[surface.label]["canonical"].append(still)
     except OSError as error:
         raise make_write_error(out, error) from None
-    manifest = _describe_export(source, format) | {
+    manifest = {
+        "width": source.size[1],
+        "height": source.size[0],
+        "fps": float(source.timeline.nominal_fps),
+        "first_frame": int(source.timeline.numbers[0]),
+        "last_frame": int(source.timeline.numbers[-1]),
+        "alpha": "premultiplied" if format == "exr" else "straight",
         "unseen_fraction": removal.unseen_fraction,
         "layers": list(entries.values()),
     }
     write_atomic(out / MANIFEST_NAME, f"{json.dumps(manifest, indent=2)}\n".encode())
     return manifest
+
+
+class _Spool:
+    """Images (H, W, C) by label and frame index, cropped to their last channel, which is alpha.
+
+    They wait on disk, because layers are computed together, but encoded one by one. They have the
+    `size` (H, W) and C `channels`. Spools of one thread can share a temporary `file`.
+    """
+
+    def __init__(self, file: IO[bytes], size: tuple[int, int], channels: int = 4):
+        self._file = file
+        self._shape = (*size, channels)
+        self._index: dict[tuple[int, int], tuple[int, tuple[slice, slice]]] = {}
+
+    def __contains__(self, key: tuple[int, int]) -> bool:
+        """Test whether the image of a label and a frame index was stored."""
+        return key in self._index
+
+    def add(self, label: int, t: int, image: np.ndarray) -> None:
+        """Store an image."""
+        box = find_bounding_box(image[..., -1] > 0)
+        self._index[label, t] = self._file.seek(0, SEEK_END), box
+        self._file.write(image[box].astype(np.float32).tobytes())
+
+    def read(self, label: int, t: int) -> np.ndarray:
+        """Return a float32 image, which is transparent if it was never stored."""
+        image = np.zeros(self._shape, np.float32)
+        if (label, t) in self._index:
+            offset, box = self._index[label, t]
+            self._file.seek(offset)
+            crop = image[box]
+            crop[:] = np.frombuffer(self._file.read(crop.nbytes), np.float32).reshape(crop.shape)
+        return image
 
 
 def _order_objects(
@@ -168,7 +199,7 @@ def _spool_mattes(
     labels: Mapping[int, np.ndarray],
     shadows: Mapping[int, np.ndarray],
     grow: int,
-    spool: LayerSpool,
+    spool: _Spool,
 ) -> Iterator[tuple[int, np.ndarray]]:
     """Spool the mattes of each frame, and yield its index and the (H, W) mask of what to remove."""
     with progress_bar("mattes", len(source), unit="frames") as bar:
@@ -183,13 +214,13 @@ def _spool_mattes(
 def _split_frames(
     source: VideoSource,
     inpainted: Iterator[InpaintedFrame],
-    mattes: LayerSpool,
+    mattes: _Spool,
     shadows: Mapping[int, np.ndarray],
     feather: int,
     order: list[int],
     surfaces: list[ObjectSurface],
     output: EditOutput,
-    spool: LayerSpool,
+    spool: _Spool,
 ) -> Iterator[np.ndarray]:
     """Yield the background frames for `output`, and spool the objects and the canonical views."""
     views = {t for surface in surfaces if surface.label == BACKGROUND for t in surface.frames}
@@ -211,16 +242,8 @@ def _split_frames(
         yield np.dstack([restored, opaque])
 
 
-def _write_canonical(
-    path: Path,
-    run: Run,
-    surface: ObjectSurface,
-    labels: Mapping[int, np.ndarray],
-    spool: LayerSpool,
-    source_dtype: np.dtype,
-) -> None:
-    """Write the canonical image of a surface."""
-    image = render_canonical_image(run.field, surface, labels, partial(spool.read, surface.label))
+def _write_canonical(path: Path, image: np.ndarray, source_dtype: np.dtype) -> None:
+    """Write a canonical image (H, W, 4), given as float32 with straight alpha."""
     if path.suffix == ".exr":
         image[..., :3] *= image[..., 3:]
     else:
@@ -293,15 +316,3 @@ def _make_path(label: int, format: str) -> str:
     """Return the file or the sequence pattern of a layer, relative to the output folder."""
     name = _name_layer(label)
     return f"{name}.mov" if format == "prores" else f"{name}/{name}.%04d.{format}"
-
-
-def _describe_export(source: VideoSource, format: str) -> dict[str, Any]:
-    """Return the entries of the manifest that all layers share."""
-    return {
-        "width": source.size[1],
-        "height": source.size[0],
-        "fps": float(source.timeline.nominal_fps),
-        "first_frame": int(source.timeline.numbers[0]),
-        "last_frame": int(source.timeline.numbers[-1]),
-        "alpha": "premultiplied" if format == "exr" else "straight",
-    }
