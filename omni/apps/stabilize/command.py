@@ -7,14 +7,7 @@ from typing import Annotated, Literal
 from omni.apps.shared.options import EncodingOptions, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
-from omni.options import (
-    Arg,
-    Device,
-    MovedVideo,
-    Objects,
-    OutputFile,
-    QueryOptions,
-)
+from omni.options import Arg, Device, MovedVideo, Objects, OutputFile, QueryOptions
 
 __all__ = ["COMMANDS", "stabilize"]
 
@@ -109,13 +102,7 @@ def stabilize(
     label_maps = select_target(run, folder, source, masks, objects, label, device)
 
     prepared_run, points = task.open_target(
-        run,
-        source,
-        queries=target_queries,
-        label_maps=label_maps,
-        label=label,
-        frame=reference_index,
-        device=device,
+        run, source, target_queries, label_maps, label, reference_index, device
     )
     if reference_index is None:
         reference_index = 0 if points is None else int(points[0, 0])
@@ -127,13 +114,14 @@ def stabilize(
         )
     if window:
         times = source.timeline.seconds * source.timeline.fps
-        transforms = transforms.smooth(
-            window, source.size, times=times if np.isfinite(times).all() else None
-        )
+        is_timed = np.isfinite(times).all()
+        transforms = transforms.smooth(window, source.size, times=times if is_timed else None)
     notes = []
     if crop:
         whole, transforms = transforms, transforms.crop(source.size)
-        notes.append(task.describe_zoom(whole, transforms))
+        zooms = (transforms.views @ np.linalg.inv(whole.views))[:, 0, 0]
+        amounts = dict.fromkeys(f"{100 * (zoom - 1):.1f}" for zoom in (zooms.min(), zooms.max()))
+        notes.append(f"zoomed in by {' to '.join(amounts)} %")
     if expand:
         transforms = transforms.expand(source.size)
         notes.append("the canvas has {1} x {0} pixels".format(*transforms.canvas or source.size))

@@ -75,9 +75,8 @@ class MotionDetector:
         transients, is_compared = map(window.to_pixels, find_transients(window, views, DRIFT_CELLS))
         # Flow is arbitrary in a clear sky, so colors must confirm it wherever they can be compared.
         evidence = transients | ~is_compared
-        moving = keep_connected(
-            self._find_by_flow(t), evidence, min_fraction=MIN_CONFIRMED_FRACTION
-        )
+        by_flow = self._find_by_flow(t)
+        moving = keep_connected(by_flow, evidence, min_fraction=MIN_CONFIRMED_FRACTION)
         objects = np.zeros_like(moving) if store.labels is None else self.find_objects(t)
         moving |= objects
         # Lone specks are fine texture that parallax or the lens has displaced.
@@ -126,9 +125,8 @@ class MotionDetector:
         background = np.flatnonzero(~(deviation > np.median(deviation)))
         speed = np.zeros(len(points), np.float32)
         for gap, reliable, distance in iterate_residuals(t, graph, points, background):
-            speed = np.where(
-                reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed
-            )
+            residual_speed = (distance - FLOW_TOLERANCE_PX) / gap
+            speed = np.where(reliable, np.maximum(speed, residual_speed), speed)
         # Flow is unreliable at the boundaries of moving objects.
         grown = cv2.dilate(speed.reshape(grid.shape[:2]), np.ones((3, 3), np.uint8))
         return cv2.resize(grown, graph.size[::-1]) >= MAX_STATIC_SPEED_PX
@@ -143,9 +141,8 @@ def find_near_scenery(
     so too, they must also be too many to have been overlooked as an object.
     """
     grid = pixel_centers(flow_graph.size, EPIPOLAR_STEP_PX)
-    is_suspect, is_static = (
-        resize_nearest(mask, grid.shape[:2]) > 0 for mask in (suspects, static)
-    )
+    is_suspect = resize_nearest(suspects, grid.shape[:2]) > 0
+    is_static = resize_nearest(static, grid.shape[:2]) > 0
     if is_suspect.mean() < MIN_SCENERY_FRACTION:
         return np.zeros_like(suspects)
     agrees, contradicts = np.zeros((2, *is_suspect.shape), bool)

@@ -22,14 +22,7 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
 from omni.tracking import NamedQueries
 
-__all__ = [
-    "BorderShares",
-    "describe_zoom",
-    "open_target",
-    "parse_window",
-    "write_frames",
-    "write_transforms",
-]
+__all__ = ["BorderShares", "open_target", "parse_window", "write_frames", "write_transforms"]
 
 MIN_REPORTED_FRACTION = 0.02
 """Fraction of a frame that must be guessed for it to be reported."""
@@ -58,7 +51,6 @@ class BorderShares(NamedTuple):
 def open_target(
     run: Path,
     source: VideoSource,
-    *,
     queries: Queries,
     label_maps: Mapping[int, np.ndarray] | None,
     label: int | None,
@@ -96,9 +88,8 @@ def write_frames(
             shares[t] = frame.copied.mean(), frame.guessed.mean(), frame.unfilled.mean()
             image = frame.image
             if add_alpha and not source.has_alpha:
-                image = np.dstack(
-                    [image, ~frame.unfilled * image.dtype.type(white_level(image.dtype))]
-                )
+                white = image.dtype.type(white_level(image.dtype))
+                image = np.dstack([image, ~frame.unfilled * white])
             yield image
 
     with progress_bar("stabilizing", len(source), unit="frames") as bar:
@@ -107,13 +98,6 @@ def write_frames(
     problem = "no frame shows the background of parts of the border, which were guessed"
     warn_about_frames(problem, source.timeline, guessed)
     return BorderShares(*shares.mean(0).tolist())
-
-
-def describe_zoom(before: Transforms, after: Transforms) -> str:
-    """Say by how much `Transforms.crop` has enlarged the shots."""
-    zooms = (after.views @ np.linalg.inv(before.views))[:, 0, 0]
-    amounts = dict.fromkeys(f"{100 * (zoom - 1):.1f}" for zoom in (zooms.min(), zooms.max()))
-    return f"zoomed in by {' to '.join(amounts)} %"
 
 
 def parse_window(text: str, timeline: Timeline) -> float:

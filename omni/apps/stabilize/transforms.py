@@ -10,9 +10,8 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.camera.alignment import Alignment
-from omni.apps.shared.camera.motion_models import NUM_ITERATIONS
+from omni.apps.shared.camera.motion_models import NUM_ITERATIONS, compose_path, decompose_path
 from omni.apps.stabilize.nonrigid import fit_displacement_field
-from omni.apps.stabilize.smoothing import smooth_path
 from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers, remap_image, transform_points
 from omni.io.images.levels import saturate_cast
@@ -51,8 +50,7 @@ class Transforms(Alignment):
     @classmethod
     def identity(cls, count: int) -> Transforms:
         """Create identity transforms for `count` frames."""
-        eye = np.tile(np.eye(3), (count, 1, 1))
-        return cls(eye, np.zeros(count, int), eye, np.empty((0, 2)), np.empty((0, count, 2)))
+        return cls.join({}, np.zeros(count, int))
 
     @classmethod
     def join(cls, parts: Mapping[int, Transforms], shots: np.ndarray) -> Transforms:
@@ -102,9 +100,8 @@ class Transforms(Alignment):
         inverse = np.linalg.inv(self.views[t] @ self.matrices[t])
         source_xy = cv2.perspectiveTransform(pixel_centers(size).astype(np.float64), inverse)
         if len(self.anchors):
-            coarse = transform_points(
-                np.linalg.inv(self.views[t]), pixel_centers(size, SPLINE_STEP_PX)
-            )
+            grid = pixel_centers(size, SPLINE_STEP_PX)
+            coarse = transform_points(np.linalg.inv(self.views[t]), grid)
             displacements = self._fit_displacement_field(t)(coarse).astype(np.float32)
             source_xy += remap_image(displacements, pixel_centers(size) / SPLINE_STEP_PX)
         return source_xy
@@ -140,7 +137,7 @@ class Transforms(Alignment):
         center = np.divide(size[::-1], 2)
         times = indices if times is None else times
         parts = np.split(indices, np.flatnonzero(np.diff(self.shots)) + 1)
-        paths = [smooth_path(self.matrices[at], times[at], frames / 2, center) for at in parts]
+        paths = [_smooth_path(self.matrices[at], times[at], frames / 2, center) for at in parts]
         return replace(self, views=np.linalg.inv(np.concatenate(paths)), canvas=None)
 
     @validate_arguments
@@ -155,10 +152,8 @@ class Transforms(Alignment):
         distance = ((np.abs(pixel_centers(self.canvas or size) - center) - 1) / center).max(-1)
         for shot in np.unique(self.shots):
             frames = np.flatnonzero(self.shots == shot).tolist()
-            crop_fraction = min(
-                distance[~inside(self.compute_source_xy(t, size), size)].min(initial=1)
-                for t in frames
-            )
+            borders = (~inside(self.compute_source_xy(t, size), size) for t in frames)
+            crop_fraction = min(distance[border].min(initial=1) for border in borders)
             if crop_fraction < 0.1:
                 raise OmniError(
                     f"cannot crop: the {len(frames)} frames of shot {shot + 1} hardly overlap; "
@@ -200,3 +195,24 @@ class Transforms(Alignment):
 def sample_image(image: np.ndarray, source_xy: np.ndarray) -> np.ndarray:
     """Return float32 bicubic samples of an image at (H, W, 2) positions in pixels."""
     return remap_image(image, source_xy, interpolation=cv2.INTER_CUBIC).astype(np.float32)
+
+
+def _smooth_path(
+    matrices: np.ndarray, times: np.ndarray, sigma: float, pivot: np.ndarray
+) -> np.ndarray:
+    """Smooth (T, 3, 3) homographies by local linear regression (Cleveland, 1979).
+
+    A steady pan, roll or zoom is preserved up to the first and last frame. The Gaussian weights
+    have a `sigma` in the unit of the ascending `times` (T,). See `decompose_path` for the `pivot`.
+    """
+    parameters = decompose_path(matrices, pivot)
+    smooth = np.empty_like(parameters)
+    for t, time in enumerate(times):
+        near = np.abs(times - time) <= 4 * sigma
+        offsets = times[near] - time
+        # Square root of the Gaussian weight, because least squares squares it.
+        root = np.exp(-0.25 * (offsets / sigma) ** 2)[:, None]
+        design = np.stack([np.ones_like(offsets), offsets], -1)
+        # The intercept of the fitted line is its value at this frame's time.
+        smooth[t] = np.linalg.lstsq(root * design, root * parameters[near], rcond=None)[0][0]
+    return compose_path(smooth, pivot)
