@@ -2,8 +2,7 @@
 
 `painted_frames` turns images into paint layers, with `difference` for edited copies of a frame.
 `surfaces` tracks a `mesh` on each surface under the paint, `surface_warp` decides where it is
-visible, and `painting` renders the frames. `command` does so for the files that `inputs` reads, and
-`preview` for the viewer.
+visible, and `painting` renders the frames. `command` does so for files, `preview` for the viewer.
 """
 
 import lazy_loader

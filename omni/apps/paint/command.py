@@ -75,16 +75,22 @@ def paint(
     folder, source = locate_run(run, video)
     check_inputs(device=device, image=image)
     with loading_libraries():
-        from omni.apps.paint.inputs import check_shots, read_painted_frames
-        from omni.apps.paint.painted_frames import extract_paint_layers
+        from omni.apps.paint.painted_frames import check_shots, extract_paint_layers
         from omni.apps.paint.painting import Painter
         from omni.apps.paint.shutter import choose_shutter
+        from omni.apps.shared.masks.annotations import list_viewer_images
+        from omni.apps.shared.painted_images import read_painted_images
         from omni.apps.shared.tables import write_corner_pins
+        from omni.io.images.reading import read_layer
         from omni.pipeline import open_run
 
-    painted_frames = read_painted_frames(image, frame, folder, source)
-    painted = extract_paint_layers(painted_frames, source)  # validate before the slow tracking
-    check_shots(painted_frames, folder, source)
+    if image is None:
+        images = {t: read_layer(file) for t, file in list_viewer_images(folder, "paint").items()}
+    else:
+        files = read_painted_images(image, frame, source, "--image")
+        images = {t: pixels for t, (_, pixels) in files.items()}
+    painted = extract_paint_layers(images, source)  # validate before the slow tracking
+    check_shots(images, folder, source)
     if is_pin:
         painter = Painter(open_run(run, source, device=device), painted, rigid)
         write_corner_pins(out, source, list(painter.find_corner_pins()))

@@ -1,8 +1,9 @@
-"""Convert painted frames to premultiplied paint layers in the color space of their video."""
+"""Check painted frames, and convert them to premultiplied paint in their video's color space."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from typing import Self
 
 import cv2
@@ -15,8 +16,10 @@ from omni.geometry.queries import check_frames
 from omni.io.images.levels import reduce_to_8bit, white_level
 from omni.io.images.profiles import SRGB, parse_cicp
 from omni.io.video.source import VideoSource
+from omni.pipeline import is_preprocessed
+from omni.storage.store import Store, assign_shots
 
-__all__ = ["PaintLayer", "extract_paint_layers"]
+__all__ = ["PaintLayer", "check_shots", "extract_paint_layers"]
 
 
 @dataclass(frozen=True)
@@ -77,6 +80,26 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
             "video frame; check --image and --frame"
         )
     return layers
+
+
+def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:
+    """Raise `OmniError` if a shot contains none of the `painted` frame indices."""
+    if is_preprocessed(folder, source):
+        shots = Store.open(folder).shots
+    else:
+        from omni.preprocess import assign_shot_ids, find_discontinuities, make_thumbnail
+
+        thumbnails = np.stack([make_thumbnail(frame) for frame in source])
+        cuts = find_discontinuities(thumbnails).cuts
+        shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
+    unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
+    if len(unpainted):
+        number = source.timeline.numbers[unpainted[0]]
+        raise OmniError(
+            f"the shot starting at frame {number:g} has no painted image, and paint cannot "
+            "cross a cut: add an image for that shot (an unedited frame leaves it "
+            "unchanged)"
+        )
 
 
 def _extract_tone_mapped_edit(

@@ -108,9 +108,8 @@ class SurfaceWarper:
         nodes = surface.nodes
         if store.shots[t] != store.shots[surface.frame] or self._blank[t]:
             return None
-        xy, pinned = self._pins.correct(
-            surface.frame, t, nodes.reshape(-1, 2), surface.xy[t].reshape(-1, 2)
-        )
+        tracked = surface.xy[t].reshape(-1, 2)
+        xy, pinned = self._pins.correct(surface.frame, t, nodes.reshape(-1, 2), tracked)
         xy = xy.reshape(nodes.shape)
         pinned = pinned.reshape(nodes.shape[:2]).clip(0)
         active = xy[surface.active]
@@ -150,18 +149,16 @@ class SurfaceWarper:
         from_overlay = remap_image(self._overlay.astype(np.uint8), pixels + motion) > 0
         visibility[self._overlay[box] & ~from_overlay] = 0
         visibility = np.maximum(visibility, pinned)
-        visibility = _filter_guided(
-            visibility, store.frames[t][box], covered, EDGE_SIGMA_PX * self._scale
-        )
+        sigma = EDGE_SIGMA_PX * self._scale
+        visibility = _filter_guided(visibility, store.frames[t][box], covered, sigma)
         located = np.dstack([motion, visibility, covered])
         return self._upsample(surface, located, values[..., 6:9], corners)
 
     def _measure_velocity(self, surface: Surface, t: int) -> np.ndarray:
         """Return the motion (R, C, 2) of the mesh per frame, from the neighbors in its shot."""
         shots = self._store.shots
-        first, last = (
-            s if 0 <= s < len(shots) and shots[s] == shots[t] else t for s in (t - 1, t + 1)
-        )
+        first = t - 1 if t > 0 and shots[t - 1] == shots[t] else t
+        last = t + 1 if t + 1 < len(shots) and shots[t + 1] == shots[t] else t
         return (surface.xy[last] - surface.xy[first]) / max(1, last - first)
 
     def _upsample(
@@ -185,14 +182,9 @@ class SurfaceWarper:
         extras = remap_image(extras, pixels - corners[0]) / np.maximum(values[..., 3:], 1e-3)
         coverage *= remap_image(surface.mask.astype(np.float32), source)
         coverage *= inside(source, region.size)
-        return SurfaceWarp(
-            xy=region.to_original(source),
-            coverage=coverage,
-            occlusion=occlusion,
-            velocity=extras[..., :2] / np.float32(region.scale),
-            doubt=extras[..., 2],
-            box=np.s_[top:bottom, left:right],
-        )
+        velocity, doubt = extras[..., :2] / np.float32(region.scale), extras[..., 2]
+        box = np.s_[top:bottom, left:right]
+        return SurfaceWarp(region.to_original(source), coverage, occlusion, velocity, doubt, box)
 
     def _compare_colors(
         self, surface: Surface, t: int, box: _Box, source: np.ndarray, visibility: np.ndarray

@@ -192,9 +192,8 @@ def _group_nodes(
             first, second = track[edges]
             offset = tracks.xy[first] - tracks.xy[second]
             # The median edge accounts for rotation and zoom.
-            strain = np.minimum(
-                length(offset - np.median(offset, 0)), np.abs(length(offset) - spacing)
-            )
+            deviation = length(offset - np.median(offset, 0))
+            strain = np.minimum(deviation, np.abs(length(offset) - spacing))
             weight = tracks.confidence[first] * tracks.confidence[second] + OCCLUDED_WEIGHT
             weight[:, frame] = OCCLUDED_WEIGHT
             alike = np.average(strain, 1, weight) < MAX_STRAIN * spacing
