@@ -26,9 +26,8 @@ def read_plates(path: Path, source: VideoSource) -> dict[int, np.ndarray]:
     images = read_painted_images(path, None, source, "--clean-plate")
     plates = prepare_plates({t: image for t, (_, image) in images.items()}, source)
     step = max(1, min(source.size) // 64)
-    samples = np.array(
-        [frame[::step, ::step].astype(np.float32) for frame in source.native_frames()]
-    )
+    frames = source.native_frames()
+    samples = np.array([frame[::step, ::step].astype(np.float32) for frame in frames])
     for t, (file, _) in images.items():
         sample = plates[t][::step, ::step]
         if (opaque := sample[..., 3] > 0.99).mean() < 0.5:  # a layer has only the paint

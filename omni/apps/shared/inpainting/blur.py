@@ -19,9 +19,8 @@ def _measure_gradient_energy(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     center = image[1:-1, 1:-1]
     inner_mask = mask[1:-1, 1:-1]
     neighbors = image[1:-1, 2:], image[2:, 1:-1], image[2:, 2:], image[2:, :-2]
-    return np.array(
-        [np.square(neighbor - center)[inner_mask].sum() + 1e-6 for neighbor in neighbors]
-    ) / max(1, inner_mask.sum())
+    sums = [np.square(neighbor - center)[inner_mask].sum() + 1e-6 for neighbor in neighbors]
+    return np.array(sums) / max(1, inner_mask.sum())
 
 
 def match_blur(source_image: np.ndarray, image: np.ndarray, context: np.ndarray) -> np.ndarray:
@@ -32,26 +31,22 @@ def match_blur(source_image: np.ndarray, image: np.ndarray, context: np.ndarray)
     """
     target_energy = _measure_gradient_energy(image[..., 1], context)
     sharp = np.ascontiguousarray(source_image[..., 1])
-    best = None
-    best_error = _compare_energies(_measure_gradient_energy(sharp, context), target_energy)
+
+    def measure_mismatch(candidate: np.ndarray) -> float:
+        energy = _measure_gradient_energy(candidate, context)
+        return float(np.square(np.log(energy / target_energy)).sum())
+
+    best, best_error = None, measure_mismatch(sharp)
     for family in _make_blur_kernels():
         previous = np.inf
         for kernel in family:
-            mismatch = _compare_energies(
-                _measure_gradient_energy(cv2.filter2D(sharp, -1, kernel), context), target_energy
-            )
+            mismatch = measure_mismatch(cv2.filter2D(sharp, -1, kernel))
             if mismatch < best_error:
-                best = kernel
-                best_error = mismatch
+                best, best_error = kernel, mismatch
             if mismatch > previous:
                 break
             previous = mismatch
     return source_image if best is None else cv2.filter2D(source_image, -1, best)
-
-
-def _compare_energies(energy: np.ndarray, target_energy: np.ndarray) -> float:
-    """Return the squared distance between two sets of energies on a log scale."""
-    return float(np.square(np.log(energy / target_energy)).sum())
 
 
 @cache

@@ -73,9 +73,8 @@ class ObjectMotions:
                 return None
             matrix = step.matrix @ matrix
             variance = variance + step.deviation**2
-        return ObjectMotion(
-            matrix, TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source)
-        )
+        deviation = TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source)
+        return ObjectMotion(matrix, deviation)
 
     def _fit_step(self, label: int, t: int, s: int) -> ObjectMotion | None:
         """Estimate the motion of an object from frame `t` to `s`, by its flow or its outline.

@@ -37,12 +37,10 @@ class Removal:
     ):
         self._plates = plates
         self._run = run
-        self._store = run.store
         self._others = others or {}
         self._empty = np.zeros(run.store.video_size, np.uint8)
-        self._holes = PackedLabels(
-            (t, masks.get(t, self._empty) > 0) for t in range(run.store.num_frames)
-        )
+        indices = range(run.store.num_frames)
+        self._holes = PackedLabels((t, masks.get(t, self._empty) > 0) for t in indices)
         self._unseen_pixels = 0
         self._masked_pixels = 0
 
@@ -54,7 +52,7 @@ class Removal:
     def render(self, indices: Sequence[int]) -> Iterator[InpaintedFrame]:
         """Yield the frames at `indices`, then warn of those whose fill is doubtful."""
         video = self._run.video
-        store = self._store
+        store = self._run.store
         objects = [self._read_given_objects] if self._others else []
         objects += [] if self._run.find_objects() is None else [self._read_run_objects]
         unseen = {}
@@ -79,6 +77,6 @@ class Removal:
         return labels * (labels != UNKNOWN_LABEL)
 
     def _read_run_objects(self, t: int) -> np.ndarray:
-        labels = find_other_objects(self._store, t, self._holes[t])
-        region = self._store.region
+        labels = find_other_objects(self._run.store, t, self._holes[t])
+        region = self._run.store.region
         return region.paste(resize_nearest(labels, region.extent))

@@ -60,14 +60,11 @@ def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> 
     size = grid.shape[:2]
     region = cv2.resize(logits, size[::-1], interpolation=cv2.INTER_AREA).ravel() > 0
     residual = np.full(region.shape, -1, np.float32)
-    for _, reliable, distance in iterate_residuals(
-        t, flow_graph, grid.reshape(-1, 2), np.flatnonzero(~region)
-    ):
+    points = grid.reshape(-1, 2)
+    for _, reliable, distance in iterate_residuals(t, flow_graph, points, np.flatnonzero(~region)):
         residual = np.where(reliable, np.maximum(residual, distance), residual)
-    bins = np.log2(np.clip(residual, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX) * (
-        (NUM_BINS - 1) / np.log2(MAX_RESIDUAL_PX / MIN_RESIDUAL_PX)
-    )
-    bins = bins.astype(int)
+    octaves = np.log2(np.clip(residual, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX)
+    bins = (octaves * ((NUM_BINS - 1) / np.log2(MAX_RESIDUAL_PX / MIN_RESIDUAL_PX))).astype(int)
     known = residual >= 0
     if min((known & region).sum(), (known & ~region).sum()) < MIN_FIT_POINTS:
         return np.zeros(size, np.float32)
@@ -78,9 +75,8 @@ def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> 
 
     foreground = estimate_density(known & region)
     background = estimate_density(known & ~region)
-    ratio = np.log((foreground + 1e-3) / (background + 1e-3)).clip(
-        -MAX_MOTION_LOGIT, MAX_MOTION_LOGIT
-    )
+    odds = (foreground + 1e-3) / (background + 1e-3)
+    ratio = np.log(odds).clip(-MAX_MOTION_LOGIT, MAX_MOTION_LOGIT)
     return discount_logits(np.where(known, ratio[bins], 0).astype(np.float32), region).reshape(size)
 
 
@@ -98,9 +94,8 @@ def iterate_residuals(
     Yields:
         The frame gap, an (N,) mask of reliable flow, and the (N,) residuals in pixels.
     """
-    samples = background[
-        np.linspace(0, len(background) - 1, min(MAX_FIT_POINTS, len(background))).astype(int)
-    ]
+    count = min(MAX_FIT_POINTS, len(background))
+    samples = background[np.linspace(0, len(background) - 1, count).astype(int)]
     for other in (t + step for gap in flow_graph.typical_gaps for step in (-gap, gap)):
         if not 0 <= other < flow_graph.num_frames:
             continue

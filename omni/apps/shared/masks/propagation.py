@@ -103,9 +103,8 @@ class MaskPropagator:
                 assert self._flow_graph is not None
                 motion = compute_motion_logits(t, self._flow_graph, label_logits)
                 size = label_logits.shape[::-1]
-                label_logits[:] = refine_logits(
-                    frame, label_logits + cv2.resize(suppress_boundary_logits(motion), size)
-                )
+                cues = cv2.resize(suppress_boundary_logits(motion), size)
+                label_logits[:] = refine_logits(frame, label_logits + cues)
                 distractors = _find_distractors(label_logits > 0, cv2.resize(motion, size))
                 label_logits[distractors] = np.log(MIN_PROBABILITY)
         labels = self._to_labels(t, logits)

@@ -110,10 +110,8 @@ def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     bins = (red * NUM_COLOR_BINS + green) * NUM_COLOR_BINS + blue
     used = np.flatnonzero(np.bincount(bins.ravel()))
     colors = (np.array(np.unravel_index(used, (NUM_COLOR_BINS,) * 3)) + 0.5) * 256 / NUM_COLOR_BINS
-    ratio = np.log(
-        (_evaluate_mixture(foreground, colors) + DENSITY_FLOOR)
-        / (_evaluate_mixture(background, colors) + DENSITY_FLOOR)
-    )
+    densities = [_evaluate_mixture(mix, colors) + DENSITY_FLOOR for mix in (foreground, background)]
+    ratio = np.log(densities[0] / densities[1])
     table = np.zeros(NUM_COLOR_BINS**3, np.float32)
     table[used] = ratio.clip(-MAX_COLOR_LOGIT, MAX_COLOR_LOGIT)
     return discount_logits(table[bins], logits > 0)

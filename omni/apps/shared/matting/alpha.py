@@ -181,10 +181,8 @@ def _remove_specks(alpha: np.ndarray, mask: np.ndarray, max_area: float) -> np.n
     for level in (0.9, 0.5):  # holes and islands are cut off where they join the rest
         alpha[_find_small(alpha < level, max_area)] = 1
     for level in (0.5, 0.25, 0.1):
-        specks = _find_small(alpha > level, max_area) & ~keep_connected(
-            alpha > level / 2, alpha > 0.9
-        )
-        alpha[specks] = 0
+        is_attached = keep_connected(alpha > level / 2, alpha > 0.9)
+        alpha[_find_small(alpha > level, max_area) & ~is_attached] = 0
     return alpha * keep_connected(alpha > 0, mask & (alpha > 0.25))
 
 

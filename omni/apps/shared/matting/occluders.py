@@ -113,14 +113,9 @@ def _list_patches(
         if on_object.sum() < max(1, MIN_RING_FRACTION * ring.sum()):
             continue
         origin = box[0].start + near[0].start, box[1].start + near[1].start
-        inside, around, neighbors = [
-            _sample(pixels, values, tolerance[near], origin)
-            for pixels, values in (
-                (patch, colors),
-                (ring & is_other, colors),
-                (on_object, image[near]),
-            )
-        ]
+        inside = _sample(patch, colors, tolerance[near], origin)
+        around = _sample(ring & is_other, colors, tolerance[near], origin)
+        neighbors = _sample(on_object, image[near], tolerance[near], origin)
         area = dilate(patch, max(1, scale)) | (dilate_square(patch, reach) & ~is_other)
         yield near, area, _Patch(inside, around, neighbors, max(1, scale))
 

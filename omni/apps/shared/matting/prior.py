@@ -52,9 +52,8 @@ class AlphaPrior:
         (i, v), (j, u) = (np.divmod(index / (CELL_PX * scale), 1) for index in band.pixels)
         width = int(j.max()) + 2
         cells = (i * width + j).astype(int)[:, None] + [0, 1, width, width + 1]
-        weights = np.stack(
-            [(1 - v) * (1 - u), (1 - v) * u, v * (1 - u), v * u], 1, dtype=np.float32
-        )
+        bilinear = [(1 - v) * (1 - u), (1 - v) * u, v * (1 - u), v * u]
+        weights = np.stack(bilinear, 1, dtype=np.float32)
         nodes, columns = np.unique(cells * NUM_BINS + bins[:, None], return_inverse=True)
         starts = 4 * np.arange(len(bins) + 1)
         self._interpolation = sparse.csr_array((weights.ravel(), columns.ravel(), starts))

@@ -90,9 +90,8 @@ class Matter:
             return mattes
         # No background shows between objects that touch.
         total = np.sum(list(mattes.values()), 0)
-        is_inside = (
-            measure_distance((labels == 0) | (labels == UNKNOWN_LABEL)) > INNER_PX * self._scale
-        )
+        depth = measure_distance((labels == 0) | (labels == UNKNOWN_LABEL))
+        is_inside = depth > INNER_PX * self._scale
         divisor = np.where(is_inside & (total > 0), total, np.maximum(total, 1))
         return {label: alpha / divisor for label, alpha in mattes.items()}
 
