@@ -24,11 +24,7 @@ WEIGHTS_WAIT_S = 2.0
 
 
 class MaskRenderer:
-    """Renderer of the mask labels of any frame.
-
-    Args:
-        read_frame: Returns the (H, W, 3) uint8 RGB frame with a given index.
-    """
+    """Renderer of the mask labels of any frame, which `read_frame` gives as (H, W, 3) uint8 RGB."""
 
     def __init__(self, read_frame: Callable[[int], np.ndarray]):
         self._read_frame = read_frame

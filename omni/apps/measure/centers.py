@@ -69,11 +69,8 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
     fraction of the area, times the object's radius in each direction. The error ellipse covers
     every change of the area.
 
-    Args:
-        labels: (H, W) labels by frame index. Frames may be missing.
-        label: Value of the object, which must be in some frame. It is followed through the shot in
-            which it is found most often.
-        store: The run's frames.
+    The (H, W) `labels` by frame index may lack frames, but one must have the `label`. The object is
+    followed through the shot in which it is found most often.
     """
     xy = np.full((store.num_frames, 2), np.nan)
     area = np.zeros(store.num_frames)

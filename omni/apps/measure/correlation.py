@@ -70,9 +70,8 @@ class SubsetMatcher:
         pose = PatchPose(torch.tensor(start).float(), torch.tensor(gradient).float(), covariance)
         for batch in chunk_slices(len(start), SUBSETS_PER_BATCH):
             rows = torch.arange(len(start))[batch]
-            templates = self._aligner.cut(
-                self._reference, self._points[rows], torch.ones(len(rows))
-            )
+            centers = self._points[rows]
+            templates = self._aligner.cut(self._reference, centers, torch.ones(len(rows)))
             for _ in range(MAX_ROUNDS):
                 prior = pose.subset(rows)
                 found, zncc[rows] = self._aligner.align(templates, sample, prior, STEPS_PER_ROUND)

@@ -74,12 +74,9 @@ def estimate_removed_motion(
     What it removes counts where that exceeds the track's noise: in a few frames, as at an impact,
     or in most, as in a vibration.
 
-    Args:
-        removed: (3, T, 2) unfiltered minus filtered position, velocity and acceleration, NaN where
-            unknown or not filtered.
-        noise: (T,) result of `estimate_noise`, in the unit of the positions.
-        times: (T,) timestamps.
-        cutoff: Cutoff of the filter in cycles per unit of time.
+    `removed` (3, T, 2) is the unfiltered minus the filtered position, velocity and acceleration at
+    `times` (T,), NaN where unknown or not filtered. `noise` (T,) is from `estimate_noise`, in the
+    unit of the positions, and the filter's `cutoff` is in cycles per unit of time.
     """
     squares = np.nan_to_num(removed[..., None] * removed[..., None, :])
     interval = frame_interval(times)

@@ -146,15 +146,9 @@ def measure_points(
         alignment = estimate_alignment(opened)
     calibrated_plane = calibrate(source.size, alignment, options.scale, options.plane, options.axis)
     aligned = alignment.apply_to_tracks(tracks)
+    ellipses = aligned.aspect, aligned.correlation
     measured = NamedTracks(
-        names,
-        aligned.tracks,
-        aligned.visible,
-        aligned.sigma,
-        times,
-        time_unit,
-        aligned.aspect,
-        aligned.correlation,
+        names, aligned.tracks, aligned.visible, aligned.sigma, times, time_unit, *ellipses
     )
     columns, _ = measure_kinematics(
         measured,

@@ -212,10 +212,8 @@ def _tabulate_maps(
 ) -> dict[str, np.ndarray]:
     """Flatten (T, R, C) maps into table columns with one row per frame and grid point."""
     x, y = np.tile(points.reshape(-1, 2).T, len(numbers))
-    column_names = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
-    values = {
-        column_names.get(name, f"strain_{name}"): array.ravel() for name, array in maps.items()
-    }
+    renamed = {"u": "u_px", "v": "v_px", "direction": "direction_deg"}
+    values = {renamed.get(name, f"strain_{name}"): array.ravel() for name, array in maps.items()}
     return {"frame": np.repeat(numbers, points[..., 0].size), "x_px": x, "y_px": y, **values}
 
 

@@ -64,13 +64,10 @@ def propagate_errors(
 
     Each frame is treated as part of an evenly spaced track with the local frame interval.
 
-    Args:
-        raw: (N, T, 2) unfiltered positions, NaN where unknown.
-        roots: (N, T, 2, 2) square roots of their covariances.
-        times: (T,) timestamps.
-        cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
-        interpolated: (N, T) mask of the positions that are smooth only because they were not seen.
-        noise_shares: (N,) shares of the tracks' RMS jitter that are noise, and not motion.
+    The unfiltered positions `raw` (N, T, 2) at `times` (T,) are NaN where unknown, and have
+    covariances with the square `roots` (N, T, 2, 2). Their `cutoffs` (N, T) are in cycles per unit
+    of time. The `interpolated` ones (N, T) are smooth only because they were not seen.
+    `noise_shares` (N,) are the shares of the tracks' RMS jitter that are noise, and not motion.
     """
     seen = np.where(interpolated[..., None], np.nan, raw)
     jitter, jump = _measure_roughness(seen, roots, times, noise_shares)
@@ -143,9 +140,8 @@ def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np
     Positions that are not `visible` (N, T) take the covariance of the nearest visible frame. They
     are excluded from filtering, so their large errors must not affect their neighbors.
     """
-    covariances = np.stack(
-        [extend_values(*pair) for pair in zip(covariances, visible, strict=True)]
-    )
+    pairs = zip(covariances, visible, strict=True)
+    covariances = np.stack([extend_values(*pair) for pair in pairs])
     xx = covariances[..., :1, :1]
     yy = covariances[..., 1:, 1:]
     xy = covariances[..., :1, 1:]

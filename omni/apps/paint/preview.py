@@ -23,11 +23,7 @@ PREVIEW_TRACKS = 32
 
 
 class PaintRenderer:
-    """Renderer of the paint layer of any frame.
-
-    Args:
-        read_frame: Source of the viewer's frames, which paint does not depend on.
-    """
+    """Renderer of the paint layer of any frame, which has no use for the viewer's `read_frame`."""
 
     def __init__(self, read_frame: Callable[[int], np.ndarray]):
         self._inputs: tuple = ()

@@ -45,8 +45,7 @@ def warn_about_frames(problem: str, timeline: Timeline, fractions: Mapping[int, 
         if all(abs(t - s) > len(fractions) // (2 * MAX_NAMED_FRAMES) for s in worst):
             worst.append(t)
     if worst:
-        named = (
-            f"{timeline.numbers[t]:.0f} ({fractions[t]:.0%})" for t in worst[:MAX_NAMED_FRAMES]
-        )
+        del worst[MAX_NAMED_FRAMES:]
+        named = (f"{timeline.numbers[t]:.0f} ({fractions[t]:.0%})" for t in worst)
         which = "this frame" if len(fractions) == 1 else f"the worst of {len(fractions)} frames"
         log.warning("%s; check %s: %s", problem, which, ", ".join(named))

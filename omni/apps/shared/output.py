@@ -154,12 +154,11 @@ class EditOutput:
         is_same_format = first is not None and first.suffix.lower() == suffix
         self._premultiply = suffix == ".exr" or (is_same_format and self._premultiplied)
         self._stream = _describe_source(source, self._dtype)
+        self._display = source.media.info.display if source.media.info else DisplayTransform()
         if size is not None:
-            display = source.media.info.display if source.media.info else DisplayTransform()
-            height, width = size[::-1] if display.transposed else size
-            self._stream = replace(
-                self._stream, size=(height, 2 * round(width / display.aspect / 2))
-            )
+            height, width = size[::-1] if self._display.transposed else size
+            even_width = 2 * round(width / self._display.aspect / 2)
+            self._stream = replace(self._stream, size=(height, even_width))
         pixels = replace(self._stream.pixels, alpha=needs_alpha or source.has_alpha)
         if pixels.layout == "gray" and (adds_color or pixels.alpha):
             pixels = replace(pixels, layout="rgb")
@@ -294,8 +293,7 @@ class EditOutput:
         for frame in frames:
             image = frame
             if self._content == "layer":
-                colors = frame[..., :3]
-                alpha = frame[..., 3:]
+                colors, alpha = np.dsplit(frame, [3])
                 colors = colors if self._premultiplied else colors / np.maximum(alpha, 1e-6)
                 image = np.dstack([colors, alpha * white])
             elif originals is not None:
@@ -311,8 +309,7 @@ class EditOutput:
     def _convert(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame to the sample type, colors and alpha convention of the output."""
         if self._content == "matted":
-            colors = image[..., :3]
-            alpha = image[..., 3:]
+            colors, alpha = np.dsplit(image, [3])
             return self._quantize(colors * alpha if self._premultiply else colors, alpha)
         colors, alpha = self._normalize(image)
         wants_premultiplied = self._premultiply or not self._pixels.alpha
@@ -358,8 +355,8 @@ class EditOutput:
         """
         source = self._source
         pixels = target.pixels
-        info = self._source.media.info
-        display = info.display if info else DisplayTransform()
+        info = source.media.info
+        display = self._display
         is_same_format = (pixels, target.size) == (self._stream.pixels, self._stream.size)
         top, _, left, _ = display.border
         x, y = pixels.chroma_steps

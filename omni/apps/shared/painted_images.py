@@ -28,9 +28,8 @@ def read_painted_images(
     frames = (
         match_files_to_frames(files, source) if frame is None else [source.timeline.index(frame)]
     )
-    return {
-        t: (file, read_painted_frame(file, source)) for t, file in zip(frames, files, strict=True)
-    }
+    images = [(file, read_painted_frame(file, source)) for file in files]
+    return dict(zip(frames, images, strict=True))
 
 
 def read_painted_frame(path: Path, source: VideoSource) -> np.ndarray:

@@ -50,7 +50,11 @@ def write_table(
     make_folder(path.parent)
     with atomic_path(path) as temporary:
         if path.suffix.lower() == ".parquet":
-            _write_parquet(temporary, columns, json.dumps(dict(metadata)))
+            schema_metadata = {"omni": json.dumps(dict(metadata))}
+            with explain_missing_packages(".parquet", "science"):
+                import pyarrow as pa
+                import pyarrow.parquet as pq
+            pq.write_table(pa.table(dict(columns), metadata=schema_metadata), temporary)
             return
         comment = metadata if as_comment else None
         write_csv(temporary, [list(columns)], [list(columns.values())], comment, ".7g")
@@ -77,10 +81,3 @@ def write_corner_pins(
         nodes.append(format_corner_pin(corners[0], corners[1], numbers[frames], height, suffix))
     make_folder(path.parent)
     write_atomic(path, "push 0\n".join(nodes).encode())
-
-
-def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json: str) -> None:
-    with explain_missing_packages(".parquet", "science"):
-        import pyarrow as pa
-        import pyarrow.parquet as pq
-    pq.write_table(pa.table(dict(columns), metadata={"omni": metadata_json}), path)

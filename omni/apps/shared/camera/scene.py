@@ -56,9 +56,8 @@ def _track_shots(run: Run, refiner: Refiner | None) -> dict[int, ShotTracks]:
     shots = store.shots
     rng = np.random.default_rng(0)
     segments = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
-    starts, xy, visible, sigma = _chain_grids(
-        store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
-    )
+    seed_frames = np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
+    starts, xy, visible, sigma = _chain_grids(store, seed_frames)
     first = locate_pixels(xy[np.arange(len(xy)), visible.argmax(1)], store.size)
     visible[run.scene.overlay[first]] = False  # Overlays show no camera motion.
     scene = {}
