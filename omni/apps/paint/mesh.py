@@ -121,9 +121,8 @@ def fit_planar_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray)
         # A passing occluder drags every track for a while, so gross errors also count per frame.
         robust *= geman_mcclure(distance, 2 * OUTLIER_FACTOR)
         for t in range(len(mesh)):
-            mesh[t], tilts[t] = _step_homography(
-                basis, index, targets[t], robust[t], mesh[t], tilts[t]
-            )
+            previous = mesh[t], tilts[t]
+            mesh[t], tilts[t] = _step_homography(basis, index, targets[t], robust[t], *previous)
     return mesh
 
 

@@ -7,27 +7,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-import cv2
 import numpy as np
 
 from omni.apps.paint.mesh import blur
 from omni.apps.paint.options import check_shutter
 from omni.apps.paint.painted_frames import PaintLayer, extract_paint_layers
 from omni.apps.paint.shutter import choose_shutter
-from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
+from omni.apps.paint.surface_warp import MIN_BLUR_PX, SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
 from omni.apps.shared.camera.motion_models import fit_transform
 from omni.apps.shared.messages import warn_about_frames
-from omni.apps.shared.regions import spread
 from omni.errors import OmniError
-from omni.geometry.coords import (
-    inside,
-    length,
-    locate_pixels,
-    pixel_centers,
-    remap_image,
-    transform_points,
-)
+from omni.geometry.coords import inside, length, locate_pixels, remap_image, transform_points
 from omni.geometry.labels import find_bounding_box, resize_nearest
 from omni.io.images.levels import saturate_cast
 from omni.pipeline import Run
@@ -53,15 +44,6 @@ MIN_GAIN = 0.25
 
 MAX_GAIN = 4.0
 """Upper bound of the brightness factor applied to paint."""
-
-MIN_BLUR_PX = 1.0
-"""Length below which motion blur is invisible."""
-
-MAX_BLUR_FRACTION = 0.2
-"""Limit on its length, per short side of the frame. Only a lost surface moves faster."""
-
-MAX_BLUR_SAMPLES = 48
-"""Limit on the number of instants that it averages."""
 
 
 @validate_arguments
@@ -265,59 +247,12 @@ class Painter:
                 layer[..., :3] *= _measure_illumination(warp, key.plate, background)[..., None]
             area += float(layer[..., 3].sum())
             doubtful_area += float(layer[warp.doubt > MAX_DOUBT, 3].sum())
-            layer, covered, box = _blur_paint(layer, warp, self._shutter, size)
+            layer, covered, box = warp.expose(layer, self._shutter, size)
             # Unlike compositing, adding leaves no seam between adjacent surfaces.
             layer += total[box]
             total[box] = layer / np.maximum(layer[..., 3:], 1)
             coverage[box] = np.minimum(coverage[box] + covered[..., None], 1)
         return _Warped(total, coverage, area, doubtful_area)
-
-
-def _blur_paint(
-    layer: np.ndarray, warp: SurfaceWarp, shutter: float, size: tuple[int, int]
-) -> tuple[np.ndarray, np.ndarray, tuple[slice, slice]]:
-    """Average paint over the exposure, without smearing it over what stands in front.
-
-    `layer` is the premultiplied RGBA that `warp` produced in its box, in a frame of `size` (H, W).
-    `shutter` is the exposure time in frames.
-
-    Returns:
-        The layer, the coverage of the surface, and the larger box that they need.
-    """
-    travel = shutter * warp.velocity
-    limit = MAX_BLUR_FRACTION * min(size)
-    travel *= (limit / np.maximum(length(travel), limit))[..., None]
-    if (longest := float(length(travel)[warp.coverage > 0].max(initial=0))) < MIN_BLUR_PX:
-        return layer, warp.coverage, warp.box
-    margin = int(np.ceil(longest / 2))
-    padding = [
-        (min(margin, span.start), min(margin, side - span.stop))
-        for span, side in zip(warp.box, size, strict=True)
-    ]
-    rows, columns = (
-        slice(span.start - before, span.stop + after)
-        for span, (before, after) in zip(warp.box, padding, strict=True)
-    )
-
-    def pad(values: np.ndarray) -> np.ndarray:
-        return cv2.copyMakeBorder(values, *padding[0], *padding[1], cv2.BORDER_CONSTANT)
-
-    travel = spread(pad(travel), pad(warp.coverage))
-    pixels = pixel_centers(travel.shape[:2])
-    count = min(MAX_BLUR_SAMPLES, 2 * margin + 1)
-    instants = ((np.arange(count) + 0.5) / count - 0.5).tolist()
-
-    def average(values: np.ndarray) -> np.ndarray:
-        total = np.zeros_like(values)
-        for instant in instants:
-            total += remap_image(values, pixels + instant * travel)
-        return total / count
-
-    unhidden = 1 - pad(warp.occlusion)
-    coverage, exposed = cv2.split(average(cv2.merge([pad(warp.coverage), unhidden])))
-    weight = unhidden / np.maximum(exposed, 1e-3)
-    blurred = average(pad(layer)) * weight[..., None]
-    return blurred, np.minimum(coverage * weight, 1), (rows, columns)
 
 
 def _measure_illumination(

@@ -15,13 +15,14 @@ from scipy.ndimage import grey_closing
 
 from omni.apps.paint.mesh import blur
 from omni.apps.paint.surfaces import Surface
-from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
+from omni.apps.shared.regions import spread
+from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.geometry.guided_filter import make_guided_filter
 from omni.geometry.rasterization import rasterize_mesh
 from omni.pipeline import Run
 from omni.runtime.threads import chunk_slices
 
-__all__ = ["SurfaceWarp", "SurfaceWarper"]
+__all__ = ["MIN_BLUR_PX", "SurfaceWarp", "SurfaceWarper"]
 
 FIELD_WEIGHT = 0.5
 """Share of the field's transmittance in the visibility, where it renders the frame exactly."""
@@ -66,6 +67,15 @@ NUM_COMPARED_SAMPLES = 2
 RAYS_PER_BATCH = 2**14
 """Number of rays that are cast at once, which bounds the memory."""
 
+MIN_BLUR_PX = 1.0
+"""Length below which motion blur is invisible."""
+
+MAX_BLUR_FRACTION = 0.2
+"""Limit on its length, per short side of the frame. Only a lost surface moves faster."""
+
+MAX_BLUR_SAMPLES = 48
+"""Limit on the number of instants that it averages."""
+
 _Box = tuple[slice, slice]
 
 
@@ -88,6 +98,49 @@ class SurfaceWarp:
     velocity: np.ndarray
     doubt: np.ndarray
     box: _Box
+
+    def expose(
+        self, layer: np.ndarray, shutter: float, size: tuple[int, int]
+    ) -> tuple[np.ndarray, np.ndarray, _Box]:
+        """Average paint over `shutter` frames, without smearing it over what stands in front.
+
+        `layer` is the premultiplied RGBA that this warp produced, in a frame of `size` (H, W).
+        Returns the blurred layer, the coverage of the surface, and the larger box that they need.
+        """
+        travel = shutter * self.velocity
+        limit = MAX_BLUR_FRACTION * min(size)
+        travel *= (limit / np.maximum(length(travel), limit))[..., None]
+        if (longest := float(length(travel)[self.coverage > 0].max(initial=0))) < MIN_BLUR_PX:
+            return layer, self.coverage, self.box
+        margin = int(np.ceil(longest / 2))
+        padding = [
+            (min(margin, span.start), min(margin, side - span.stop))
+            for span, side in zip(self.box, size, strict=True)
+        ]
+        rows, columns = (
+            slice(span.start - before, span.stop + after)
+            for span, (before, after) in zip(self.box, padding, strict=True)
+        )
+
+        def pad(values: np.ndarray) -> np.ndarray:
+            return cv2.copyMakeBorder(values, *padding[0], *padding[1], cv2.BORDER_CONSTANT)
+
+        travel = spread(pad(travel), pad(self.coverage))
+        pixels = pixel_centers(travel.shape[:2])
+        count = min(MAX_BLUR_SAMPLES, 2 * margin + 1)
+        instants = ((np.arange(count) + 0.5) / count - 0.5).tolist()
+
+        def average(values: np.ndarray) -> np.ndarray:
+            total = np.zeros_like(values)
+            for instant in instants:
+                total += remap_image(values, pixels + instant * travel)
+            return total / count
+
+        unhidden = 1 - pad(self.occlusion)
+        coverage, exposed = cv2.split(average(cv2.merge([pad(self.coverage), unhidden])))
+        weight = unhidden / np.maximum(exposed, 1e-3)
+        blurred = average(pad(layer)) * weight[..., None]
+        return blurred, np.minimum(coverage * weight, 1), (rows, columns)
 
 
 class SurfaceWarper:
