@@ -5,14 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.keypoints.appearance import (
-    extract_keypoints,
-    extract_point_features,
-    load_extractor,
-    locate_points,
-    select_frames,
-    track_named_points,
-)
+from omni.apps.keypoints import appearance
 from omni.apps.keypoints.deeplabcut_labels import (
     check_labels_unedited,
     read_best_labeled_frame,
@@ -54,7 +47,7 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
             the file cannot be written.
     """
     protect_inputs(path, run)
-    extract_keypoints(as_run(run)).save(Path(path))
+    appearance.extract_keypoints(as_run(run)).save(Path(path))
 
 
 @validate_arguments
@@ -95,11 +88,12 @@ def find_points(
         points = KeypointSet.load(like)
     elif (like / "labeled-data").is_dir():
         names, xy, image = read_best_labeled_frame(like)
-        extractor = load_extractor(run)
-        points = KeypointSet(names, xy, extract_point_features(xy, image, extractor))
+        extractor = appearance.load_extractor(run)
+        points = KeypointSet(names, xy, appearance.extract_point_features(xy, image, extractor))
     else:
-        points = extract_keypoints(load(like))
-    frame, matches = locate_points(points, run, frames, extractor or load_extractor(run))
+        points = appearance.extract_keypoints(load(like))
+    extractor = extractor or appearance.load_extractor(run)
+    frame, matches = appearance.locate_points(points, run, frames, extractor)
     queries = np.column_stack([np.full(len(matches.xy), frame), matches.xy[:, ::-1]]).tolist()
     named = [Edit("name", tuple(q), text=n) for n, q in zip(points.names, queries, strict=True)]
     # The viewer shows these groups, which directs the review to ambiguous matches.
@@ -133,10 +127,10 @@ def label_frames(run: Run | Path | str, project: Path | str, *, count: int = 20)
     for pattern in ("img####.png", "CollectedData_*"):
         protect_inputs(folder / pattern, opened)
     check_labels_unedited(Path(project), opened.folder.name)
-    names, tracks = track_named_points(opened)
+    names, tracks = appearance.track_named_points(opened)
     pinned = [edit.first for edit in opened.edits.active if edit.kind == "pin"]
     evenly_spaced = evenly_spaced_indices(opened.store.num_frames, count).tolist()
     frames = sorted(list(dict.fromkeys([*pinned, *evenly_spaced]))[:count])
     visible_xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan).swapaxes(0, 1)[frames]
-    images = select_frames(read_display_frames(opened), frames)  # without contrast enhancement
+    images = appearance.select_frames(read_display_frames(opened), frames)  # no enhanced contrast
     return write_labeled_frames(Path(project), opened.folder.name, images, names, visible_xy)

@@ -42,13 +42,10 @@ def find_occlusions(labels: Mapping[int, np.ndarray]) -> set[tuple[int, int]]:
         free = {t: area for t, area in areas[label].items() if not contacts[label, t]}
         if not free:
             return {}, 0.0
-        times = list(free)
         values = list(free.values())
-        losses = {
-            t: float(np.interp(t, times, values)) - area
-            for t, area in areas[label].items()
-            if contacts[label, t] == {other}
-        }
+        alone = [t for t in areas[label] if contacts[label, t] == {other}]
+        usual = np.interp(alone, list(free), values).tolist()
+        losses = {t: area - areas[label][t] for t, area in zip(alone, usual, strict=True)}
         least = max(MIN_HIDDEN_FRACTION * np.mean(values), MIN_SIGNIFICANCE * np.std(values))
         return losses, float(least)
 

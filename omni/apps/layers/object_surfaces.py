@@ -177,6 +177,5 @@ def render_canonical_image(
 
 def _outlines_agree(first: np.ndarray, second: np.ndarray, compared: np.ndarray) -> bool:
     """Test whether two mattes (H, W) have the same shape inside the mask `compared`."""
-    first = first[compared] > 0.5
-    second = second[compared] > 0.5
+    first, second = first[compared] > 0.5, second[compared] > 0.5
     return bool((first & second).sum() >= MIN_OUTLINE_IOU * (first | second).sum())

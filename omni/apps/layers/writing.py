@@ -255,10 +255,8 @@ def _write_canonical(path: Path, image: np.ndarray, source_dtype: np.dtype) -> N
 
 def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[str, Any]:
     """Return the manifest entry of a surface's canonical image."""
-    span = surface.span
     suffix = "exr" if format == "exr" else "png"
-    first = int(run.video.timeline.numbers[span[0]])
-    last = int(run.video.timeline.numbers[span[-1]])
+    first, last = map(int, run.video.timeline.numbers[[surface.span[0], surface.span[-1]]])
     path = f"{CANONICAL_FOLDER}/{_name_layer(surface.label)}.{first:04d}-{last:04d}.{suffix}"
     return {"path": path, "first_frame": first, "last_frame": last}
 

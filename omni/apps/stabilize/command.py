@@ -72,7 +72,7 @@ def stabilize(
     """
     import numpy as np
 
-    from omni.apps.shared.output import EditOutput, holds_alpha
+    from omni.apps.shared.output import EditOutput, check_output_format, holds_alpha
     from omni.pipeline import check_inputs, locate_run, protect_inputs
 
     target_queries = queries.select()
@@ -84,7 +84,15 @@ def stabilize(
     if crop:
         reject_options("--crop leaves no borders", expand=expand)
     is_table = out.suffix.lower() in TRANSFORM_SUFFIXES
-    _check_output(out, is_table, model, encoding)
+    if not is_table:
+        check_output_format(out, codec=encoding.codec, crf=encoding.crf)
+    elif model == "warp":
+        raise OmniError(
+            "--model warp is non-rigid and cannot be exported as .csv, .parquet or .nk: use "
+            "translation, similarity, affine or perspective, or write a video or image sequence"
+        )
+    elif encoding.codec is not None or encoding.crf is not None:
+        raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
     check_inputs(run, objects=objects, device=device, masks=masks, queries=target_queries)
     with loading_libraries():
         from omni.apps.shared.masks.annotations import select_target
@@ -135,22 +143,6 @@ def stabilize(
     notes += [shares.describe()] * any(shares)
     print_result(f"{out}: {'; '.join(notes)}" if notes else out)
     return shares.unfilled
-
-
-def _check_output(out: Path, is_table: bool, model: str | None, encoding: EncodingOptions) -> None:
-    """Raise `OmniError` if the format of `out` cannot hold the model or take the encoding."""
-    from omni.apps.shared.output import check_output_format
-
-    if is_table and model == "warp":
-        raise OmniError(
-            "--model warp is non-rigid and cannot be exported as .csv, .parquet or .nk: use "
-            "translation, similarity, affine or perspective, or write a video or image "
-            "sequence"
-        )
-    if not is_table:
-        check_output_format(out, codec=encoding.codec, crf=encoding.crf)
-    elif encoding.codec is not None or encoding.crf is not None:
-        raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
 
 
 COMMANDS = {"Edit video": [stabilize]}

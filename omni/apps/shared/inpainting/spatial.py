@@ -42,13 +42,10 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
     def shrink(values: np.ndarray) -> np.ndarray:
         return cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
 
-    small = shrink(crop)
-    hole = shrink(missing)
-    ignored = shrink(excluded[box])
-    quantized, restore = _quantize(small, hole > 0, ignored > 0)
-    filled = patchmatch.inpaint(
-        quantized, hole > 0, global_mask=(ignored > 0) & (hole == 0), patch_size=PATCH_RADIUS_PX
-    )
+    hole, ignored = shrink(missing) > 0, shrink(excluded[box]) > 0
+    quantized, restore = _quantize(shrink(crop), hole, ignored)
+    ignored &= ~hole
+    filled = patchmatch.inpaint(quantized, hole, global_mask=ignored, patch_size=PATCH_RADIUS_PX)
     filled = cv2.resize(filled, missing.shape[::-1], interpolation=cv2.INTER_CUBIC)
     crop[missing] = restore(filled[missing])
     return image

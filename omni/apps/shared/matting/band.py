@@ -78,9 +78,8 @@ def make_band(
         trails &= keep_connected(trails | (distance > -2), mask)
         distance = np.maximum(distance, -1.5 - measure_distance(trails) / scale)
     square = np.ones((2 * max(1, round(SAMPLE_DEPTH_PX * scale)) + 1,) * 2, np.uint8)
-    thickness = np.where(
-        mask, cv2.dilate(distance, square), np.maximum(-cv2.erode(distance, square), 1.5)
-    )
+    gap_depth = np.maximum(-cv2.erode(distance, square), 1.5)
+    thickness = np.where(mask, cv2.dilate(distance, square), gap_depth)
     depth = distance * SAMPLE_DEPTH_PX / thickness.clip(max=SAMPLE_DEPTH_PX)
     front = depth >= 0.8 * SAMPLE_DEPTH_PX
     _, parts, stats = measure_components(mask)
