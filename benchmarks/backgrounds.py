@@ -1,6 +1,6 @@
 """Score the removal of a subject and its shadow on generated streets, whose background is exact.
 
-    python benchmarks/backgrounds.py --work runs/backgrounds -o backgrounds.json
+    python benchmarks/backgrounds.py fence square yard --work runs/backgrounds -o backgrounds.json
 
 The hole is all that the subject changes. With the shadow `given`, the masks cover it. With the
 shadow `found`, they cover only the subject, and `add_shadows` extends them.
@@ -36,10 +36,10 @@ MIN_CHANGE_GRAY_LEVELS = 4
 """Difference from the background from which a pixel is in the hole."""
 
 
-def render_street(name: str, folder: Path) -> Mapping[str, np.ndarray]:
+def render_street(name: str, folder: Path, seed: int = 0) -> Mapping[str, np.ndarray]:
     """Write `video.npy` unless it exists, and return the truth of its frames."""
     if not (folder / "truth.npz").is_file():
-        rng = np.random.default_rng(list(STREETS).index(name))
+        rng = np.random.default_rng(len(STREETS) * seed + list(STREETS).index(name))
         clip = render(STREETS[name](SIZE, rng), NUM_FRAMES)
         clean = clip.without(1)
         noisy = clip.video + rng.normal(0, NOISE_GRAY_LEVELS, clip.video.shape)
@@ -69,9 +69,9 @@ def measure_flicker(result: np.ndarray, truth: Mapping[str, np.ndarray]) -> floa
     return float(np.abs(np.concatenate(changes)).mean())
 
 
-def score_street(name: str, folder: Path) -> Iterator[dict[str, object]]:
+def score_street(name: str, folder: Path, seed: int) -> Iterator[dict[str, object]]:
     """Yield a row of results with the shadow given, and one with the shadow found."""
-    truth = render_street(name, folder)
+    truth = render_street(name, folder, seed)
     if not (folder / "run" / "tracks.npz").is_file():
         omni.optimize(folder / "video.npy", folder / "run", config="cpu", previews=False)
     hole, subject = truth["hole"], truth["subject"]
@@ -104,11 +104,13 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("scenes", nargs="*", choices=STREETS, help="default: all")
+    parser.add_argument("--seed", type=int, default=1, help="of textures, crates and shake")
     parser.add_argument("--work", type=Path, required=True, help="cache of the clips and runs")
     parser.add_argument("-o", "--output", type=Path, help="JSON file to write")
     options = parser.parse_args()
-    names = options.scenes or STREETS
-    rows = [row for name in names for row in score_street(name, options.work / name)]
+    rows = []
+    for name in options.scenes or STREETS:
+        rows += score_street(name, options.work / f"{name}-{options.seed}", options.seed)
     print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
     if options.output:
         write_record(options.output, rows)

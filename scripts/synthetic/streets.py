@@ -118,7 +118,7 @@ STREETS: dict[str, Callable[[Size, np.random.Generator], Scene]] = {
     "square": _make_square,
     "yard": _make_yard,
 }
-"""The scenes by name. Removal was tuned on the first three."""
+"""The scenes by name. Removal was tuned on the first three, and adjusted on `fence` and `yard`."""
 
 
 def _assemble(

@@ -40,6 +40,9 @@ UNSEEN_WEIGHT = 2.0
 DETAIL_REWARD = 0.5
 """Factor on the sharpness of the frames' mean. It keeps a bar before a wall that they also show."""
 
+FRONT_REWARD = 0.04
+"""Preference for the nearer of two surfaces on which the frames agree, since it hides the other."""
+
 PRIOR_COST = 0.02
 """Cost of a depth far from that of the nearest tracks. It decides in plain areas."""
 
@@ -88,10 +91,12 @@ class Sweep:
         """
         grid, prior = (values[::stride, ::stride].copy() for values in (self._grid, self.prior))
         xy, level = (cv2.resize(values, (3, 3)) for values in (grid, prior))
-        moves = [length(project(c, xy, level + 0.01) - project(c, xy, level)) for c in cameras]
+        moves = np.array([project(c, xy, level + 0.01) - project(c, xy, level) for c in cameras])
+        along = (9, 1) if np.abs(moves).sum((0, 1, 2)).argmax() == 0 else (1, 9)
         # Adjacent planes are a swept cell apart in the source with the most parallax.
-        step = 0.01 * stride / max(1e-6, float(np.mean(moves, (1, 2)).max()))
-        if len(planes := self._choose_planes(step)) == 1:
+        step = 0.01 * stride / max(1e-6, float(length(moves).mean((1, 2)).max()))
+        planes, front = self._choose_planes(step)
+        if len(planes) == 1:
             return cv2.transform(self._grid, planes)
         rows, columns = prior.shape
         to_grid = np.array([[stride, 0, grid[0, 0, 0]], [0, stride, grid[0, 0, 1]], [0, 0, 1]])
@@ -103,8 +108,9 @@ class Sweep:
             for image, camera, view in zip(images, cameras, views, strict=True):
                 matrix = to_index @ (camera[:, :3] + np.outer(camera[:, 3], plane)) @ to_grid
                 cv2.warpPerspective(image, matrix, (columns, rows), view, flags, 0, (np.nan,))
-            distance = np.abs(cv2.transform(grid, plane[None]) - prior)
-            costs[:, k] = _measure_cost(views) + PRIOR_COST * distance / (distance + 4 * step)
+            offset = (cv2.transform(grid, plane[None]) - prior) / np.float32(step)
+            offset /= np.abs(offset) + 4
+            costs[:, k] = _measure_cost(views, front * offset, along) + PRIOR_COST * np.abs(offset)
         total = _aggregate(as_input(costs), UPRIGHT_FACTOR) + _aggregate(as_input(costs.T), 1.0).T
         best = total.argmin(1)
         around = (best[:, None] + [[-1], [0], [1]]).clip(0, len(planes) - 1)
@@ -126,12 +132,16 @@ class Sweep:
         root = np.sqrt(support[support.sum(1).argmax()])
         return np.linalg.lstsq(root[:, None] * points, root * depths)[0]
 
-    def _choose_planes(self, step: float) -> np.ndarray:
-        """Return planes (K, 3), `step` apart in each of two stacks, that cover the tracks."""
+    def _choose_planes(self, step: float) -> tuple[np.ndarray, float]:
+        """Return planes (K, 3), `step` apart in each of two stacks, that cover the tracks.
+
+        The second result, from -1 to 1, says whether a larger depth is nearer. Its sign is
+        arbitrary, but most of a scene stands in front of its ground and its walls.
+        """
         first = self._find_main_plane(self._weight, 2 * step)
         apart = self._weight * (np.abs(self._depths - self._points @ first) > step)
         if apart.sum() < 3 * MIN_SUPPORT:
-            return first[None]
+            return first[None], 0.0
         second = self._find_main_plane(apart, 2 * step)
         offsets = [(self._depths - self._points @ plane) / step for plane in (first, second)]
         planes, supports = [], []
@@ -143,17 +153,23 @@ class Sweep:
             supports.append(np.bincount(index, np.outer(share, (0.3, 0.7, 1, 0.7, 0.3)).ravel()))
         support = np.concatenate(supports)
         count = np.clip(np.sum(support > MIN_SUPPORT), 1, MAX_PLANES)
-        return np.concatenate(planes)[np.sort(np.argsort(-support, kind="stable")[:count])]
+        sides = np.sign(np.trunc(offsets)) * self._weight
+        best = np.sort(np.argsort(-support, kind="stable")[:count])
+        return np.concatenate(planes)[best], float(sides.sum() / np.abs(sides).sum())
 
 
-def _measure_cost(views: np.ndarray) -> np.ndarray:
-    """Return how much gray views (S, R, C) disagree near each cell, where they are not NaN."""
+def _measure_cost(views: np.ndarray, nearness: np.ndarray, along: tuple[int, int]) -> np.ndarray:
+    """Return how much gray views (S, R, C) disagree near each cell, where they are not NaN.
+
+    Only detail in a window `along` the parallax counts, because other lines match at any depth.
+    """
     mean, total, count = _compare_views(as_input(views.reshape(len(views), -1))).reshape(
         3, *views.shape[1:]
     )
     seen = np.minimum(count, 1)
-    detail = np.abs(mean * cv2.blur(seen, (5, 5)) - cv2.blur(mean, (5, 5)))
-    total += UNSEEN_WEIGHT * UNSEEN_COST - DETAIL_REWARD * (count - seen) * detail
+    detail = np.abs(mean * cv2.blur(seen, along) - cv2.blur(mean, along))
+    reward = DETAIL_REWARD * detail + FRONT_REWARD * nearness
+    total += UNSEEN_WEIGHT * UNSEEN_COST - (count - seen) * reward
     return cv2.GaussianBlur(total / (count - seen + UNSEEN_WEIGHT), (3, 5), 0)
 
 
