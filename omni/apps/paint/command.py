@@ -93,8 +93,9 @@ def paint(
     check_shots(images, folder, source)
     if is_pin:
         painter = Painter(open_run(run, source, device=device), painted, rigid)
-        write_corner_pins(out, source, list(painter.find_corner_pins()))
-        print_result(out)
+        write_corner_pins(out, source, pins := list(painter.find_corner_pins()))
+        places = ("({:g}, {:g})".format(*corners[3]) for corners, _, _ in pins)
+        print_result(f"{out}: corner pins of the patches with the top left at {', '.join(places)}")
         return
     adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
     output = EditOutput(

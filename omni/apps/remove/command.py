@@ -56,7 +56,7 @@ def inpaint(
         plate: Write only the frame with this number, as a still image (a clean plate). -o must then
             name one image file, such as plate.png or plate.exr.
         clean_plate: A frame in which you have painted the object out, or a folder of such images,
-            each with its frame number in its name. Their paint is carried through the shot.
+            each with its frame number in its name. Their paint fills the masks of the shot.
 
     Returns:
         The fraction of masked pixels that no frame reveals. Their texture is synthesized.

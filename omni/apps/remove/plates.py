@@ -1,5 +1,6 @@
 """Read clean plates, and check that each shows the frame that it is taken for."""
 
+import logging
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from omni.io.images.levels import white_level
 from omni.io.video.source import VideoSource
 
 __all__ = ["prepare_plates", "read_plates"]
+
+log = logging.getLogger(__name__)
 
 MISMATCH_FACTOR = 2.0
 """Factor by which a plate must match another frame better than its own to belong to that."""
@@ -41,6 +44,7 @@ def read_plates(path: Path, source: VideoSource) -> dict[int, np.ndarray]:
                     f"{file} is named after frame {named:g}, but looks like frame {shown:g}: "
                     "put the right number in its name"
                 )
+            log.info("%s shows frame %g", file.name, source.timeline.numbers[best])
             return {best: plates[t]}
     return plates
 
@@ -50,7 +54,10 @@ def prepare_plates(images: Mapping[int, np.ndarray], source: VideoSource) -> dic
     check_frames(list(images), len(source))
     plates = {}
     for t, image in images.items():
-        check_image(f"the clean plate of frame {source.timeline.numbers[t]:g}", image, source.size)
+        name = f"the clean plate of frame {source.timeline.numbers[t]:g}"
+        check_image(name, image, source.size)
+        if image.shape[2] == 4 and not image[..., 3].any():
+            raise OmniError(f"{name} is transparent all over: paint on it, or leave it out")
         alpha = image[..., 3:] / white_level(image.dtype) if image.shape[2] == 4 else 1
         colors = source.to_native(image[..., :3], next(source.native_frames()))
         plates[t] = np.dstack([colors, alpha * np.ones((*source.size, 1))]).astype(np.float32)

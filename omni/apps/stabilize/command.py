@@ -128,8 +128,8 @@ def stabilize(
     if crop:
         whole, transforms = transforms, transforms.crop(source.size)
         zooms = (transforms.views @ np.linalg.inv(whole.views))[:, 0, 0]
-        amounts = dict.fromkeys(f"{100 * (zoom - 1):.1f}" for zoom in (zooms.min(), zooms.max()))
-        notes.append(f"zoomed in by {' to '.join(amounts)} %")
+        amounts = dict.fromkeys(f"{zoom:.2f}" for zoom in (zooms.min(), zooms.max()))
+        notes.append(f"zoomed in {' to '.join(amounts)} times")
     if expand:
         transforms = transforms.expand(source.size)
         notes.append("the canvas has {1} x {0} pixels".format(*transforms.canvas or source.size))

@@ -46,6 +46,8 @@ def _find_origin(run: Path) -> Path | None:
         origin = folder.joinpath(*unknown_names)
         video = find_recorded(recorded, origin)
         with suppress(OSError, ValueError):
+            if RunPaths(video).is_run:  # named after the video, and its previews are no footage
+                continue
             if digest_path(video) == record.get("place") or has_fingerprint(video, run, record):
                 return origin
     return None

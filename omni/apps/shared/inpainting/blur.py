@@ -10,6 +10,9 @@ __all__ = ["match_blur"]
 BLUR_SIZES_PX = (3, 5, 7, 11, 15, 21, 31)
 """Sizes of the candidate blur kernels."""
 
+MIN_CONTEXT_PIXELS = 100
+"""Number of pixels below which the blur cannot be told."""
+
 NUM_BLUR_DIRECTIONS = 8
 """Number of candidate motion blur directions over 180 degrees."""
 
@@ -29,6 +32,8 @@ def match_blur(source_image: np.ndarray, image: np.ndarray, context: np.ndarray)
     Both images are (h, w, 3) and are compared inside the (h, w) bool mask `context`. The source is
     returned unchanged if no blur improves the match.
     """
+    if context.sum() < MIN_CONTEXT_PIXELS:
+        return source_image
     target_energy = _measure_gradient_energy(image[..., 1], context)
     sharp = np.ascontiguousarray(source_image[..., 1])
 

@@ -68,7 +68,7 @@ def _find_companions(
     """Mark the cells (R, C) that move from frame `t` to `s` like the masked ones."""
     footage = flow.footage
     masked = footage.get_masked(t)[box]
-    if not flow.graph.has_pair(t, s) or (plane := aligner.get_plane(t, s)) is None:
+    if not flow.graph.has_pair(t, s) or (plane := aligner.find_plane(t, s)) is None:
         return np.zeros_like(masked)
     grid = np.ascontiguousarray(footage.grid[box])
     moved, _ = flow.compose(t, s, grid)

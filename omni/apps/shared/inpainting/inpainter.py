@@ -224,7 +224,7 @@ class Inpainter:
             opaque = remap_image(is_opaque.view(np.uint8), view.xy, 0, cv2.INTER_NEAREST) > 0
             is_hidden = ~self._footage.is_unmasked(s, view.xy)
             view = replace(view, visible=view.visible & opaque, clean=plate[..., :3])
-            mosaic.add(view, is_hidden | mosaic.missing, is_painted=True)
+            mosaic.add(view, is_hidden | mosaic.missing | hole.known, is_painted=True)
 
 
 def find_parents(t: int, count: int) -> list[int]:

@@ -41,7 +41,7 @@ def blend_seam(
     keep = (np.minimum(filled, 2 * to_object) / (own + 1e-12) - 1).clip(0, 1) * ~mask
     # A large mismatch is something in front. Only that is kept, and it must not tint the fill.
     mismatch = measure_difference(frame, fill)
-    limit = OUTLIER_RATIO * np.median(mismatch[context] if context.any() else 0) + 1e-12
+    limit = OUTLIER_RATIO * float(np.median(mismatch[context]) if context.any() else 0) + 1e-12
     keep *= (spread(mismatch, context) / np.maximum(limit, 0.1 * mismatch)).clip(0, 1) ** 2
     offset = spread((frame - fill) / (1 + mismatch / limit)[..., None], context)
     fill = fill + fade[..., None] * offset

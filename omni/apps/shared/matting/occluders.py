@@ -183,7 +183,8 @@ class _Patch(NamedTuple):
             if not is_found or (points < 0).any() or (points >= frame.shape[:2]).any():
                 break
             shifts.append(shift)
-            remaining = _count_matches(frame, self.neighbors, *shift, True, NUM_SAMPLES // 2)
+            y, x = shift
+            remaining = _count_matches(frame, self.neighbors, y, x, True, NUM_SAMPLES // 2)
             num_free = 0 if remaining or covered[s][*points.T].mean() > 0.25 else num_free + 1
             if num_free == MIN_FREE_FRAMES:
                 return shifts, True

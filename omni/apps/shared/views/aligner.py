@@ -61,7 +61,7 @@ class Aligner:
         camera: (T, 3, 3) matrices that align its background, in pixels, if they are known.
 
     Attributes:
-        get_plane: Function that returns the dominant homography between two frames, or None.
+        find_plane: Function that returns the dominant homography between two frames, or None.
     """
 
     def __init__(self, tracks: FlowTracks | CornerTracks, camera: np.ndarray | None = None):
@@ -69,14 +69,20 @@ class Aligner:
         self._tracks = tracks
         scale = np.diag([self.footage.cell_px, self.footage.cell_px, 1])
         self._camera = None if camera is None else camera @ scale
-        self.get_plane = locked_cache(self._fit_plane, 10 * CACHED_FRAMES)
+        self.find_plane = locked_cache(self._fit_plane, 10 * CACHED_FRAMES)
         self._get_gain = locked_cache(self._compare_exposure, 10 * CACHED_FRAMES)
         self._get_deviation = locked_cache(self._measure_deviation, 10 * CACHED_FRAMES)
+
+    def get_plane(self, t: int, s: int) -> np.ndarray:
+        """Do `find_plane` for frames that are known to have one, as all do with a `camera`."""
+        plane = self.find_plane(t, s)
+        assert plane is not None
+        return plane
 
     def by_plane(self, window: Window, sources: Iterable[int]) -> Iterator[View]:
         """Follow the dominant motion, which reaches any frame of the shot without much drift."""
         for s in sources:
-            if (plane := self.get_plane(window.t, s)) is not None:
+            if (plane := self.find_plane(window.t, s)) is not None:
                 xy = cv2.perspectiveTransform(window.grid, plane)
                 yield View(window, s, xy, self._get_gain(window.t, s))
 
@@ -148,7 +154,7 @@ class Aligner:
         """Invalidate the cells of a view that do not follow the dominant motion in its source."""
         visible = view.visible
         for s in self.footage.list_neighbors(view.source, [1]):
-            if self.get_plane(view.source, s) is not None:
+            if self.find_plane(view.source, s) is not None:
                 deviation = length(self._get_deviation(view.source, s))
                 visible &= (
                     remap_image(deviation, view.xy / FLOW_SPACING_CELLS) < MAX_FLOW_ERROR_CELLS
@@ -214,7 +220,7 @@ class Aligner:
 
     def _step(self, t: int, s: int, xy: np.ndarray) -> np.ndarray | None:
         """Move positions (R, C, 2) in or around frame `t` to frame `s`, if a plane joins them."""
-        if (plane := self.get_plane(t, s)) is None:
+        if (plane := self.find_plane(t, s)) is None:
             return None
         size = self.footage.size
         outside = length(xy - xy.clip(0, np.array(size[::-1], np.float32)))

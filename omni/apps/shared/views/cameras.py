@@ -46,7 +46,7 @@ def project(camera: np.ndarray, xy: np.ndarray, depth: np.ndarray) -> np.ndarray
     """Move float32 positions (R, C, 2) with depths (R, C) by a camera (3, 4)."""
     x, y, z = cv2.split(cv2.transform(cv2.merge([xy, depth]), camera[:, [0, 1, 3, 2]]))
     z = np.maximum(z, 1e-3)  # what is behind the camera lands far outside the frame
-    return cv2.merge([x / z, y / z])
+    return np.dstack([x / z, y / z])
 
 
 def fit_cameras(

@@ -32,6 +32,18 @@ def test_paint_is_carried_through_the_shot_and_is_no_guess(plate_run):
         assert not result.unseen[find_spot(t)].any() and (result.image[:58] == truth[t][:58]).all()
 
 
+@pytest.mark.parametrize("frames", [[5], [2, 5]])
+def test_a_plate_is_the_result_of_its_own_frame(plate_run, frames):
+    masks = dict(enumerate(plate_run.store.labels))
+    clean = [result.image for result in inpaint_frames(plate_run, masks, frames=frames)]
+    clean[-1][30:50, 60:80] = np.random.default_rng(0).integers(0, 256, (20, 20, 3))
+    plates = dict(zip(frames, clean, strict=True))
+    (result,) = inpaint_frames(plate_run, masks, frames=[5], clean_plates=plates)
+    assert np.abs(result.image - plates[5].astype(int))[masks[5] > 0].mean() < 1
+    with pytest.raises(OmniError, match="transparent"):
+        inpaint_frames(plate_run, masks, clean_plates={5: np.zeros((96, 128, 4), np.uint8)})
+
+
 def test_two_plates_fade_into_each_other_and_a_layer_fills_only_its_paint(plate_run):
     layers = {t: np.zeros((96, 128, 4), np.uint8) for t in (0, 6)}
     for (t, layer), level in zip(layers.items(), (20, 200), strict=True):

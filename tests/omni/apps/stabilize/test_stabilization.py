@@ -161,8 +161,8 @@ def test_empty_borders_are_transparent_on_a_canvas_that_holds_every_frame(
 
 def test_the_zoom_is_reported(plate_run, tmp_path, capsys):
     main(["stabilize", str(plate_run.folder), "-o", str(tmp_path / "t.csv"), "--crop"])
-    zoom = float(re.findall(r"zoomed in by ([\d.]+) %", capsys.readouterr().out)[-1])
-    assert zoom == pytest.approx(100 * (64 / 50 - 1), abs=3)
+    zoom = float(re.findall(r"zoomed in ([\d.]+) times", capsys.readouterr().out)[-1])
+    assert zoom == pytest.approx(64 / 50, abs=0.03)
     with pytest.raises(OmniError, match="--expand"):
         stabilize(plate_run.folder, tmp_path / "t.csv", crop=True, expand=True)
 

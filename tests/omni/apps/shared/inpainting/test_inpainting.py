@@ -167,6 +167,7 @@ def test_match_blur_reproduces_motion_blur():
     inner = np.s_[30:60, 40:80]
     assert np.abs(matched - blurred)[inner].mean() < 0.25 * np.abs(sharp - blurred)[inner].mean()
     assert match_blur(sharp, sharp, context) is sharp
+    assert match_blur(sharp, blurred, np.eye(*context.shape, dtype=bool)) is sharp  # too few pixels
     assert match_blur(blurred, sharp, context) is blurred  # never sharpens
 
 
