@@ -157,6 +157,7 @@ CALLS = {
     "Transforms.apply_to_tracks": lambda f, c: f(Transforms.identity(4), c.tracks),
     "Transforms.compute_source_xy": lambda f, c: f(Transforms.identity(4), 1, SIZE),
     "Transforms.crop": lambda f, c: f(Transforms.identity(4), SIZE),
+    "Transforms.expand": lambda f, c: f(Transforms.identity(4), SIZE),
     "Transforms.identity": lambda f, c: f(4),
     "Transforms.join": lambda f, c: f({0: Transforms.identity(4)}, np.zeros(4, int)),
     "Transforms.smooth": lambda f, c: f(Transforms.identity(4), 2, SIZE),

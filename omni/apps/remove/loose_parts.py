@@ -50,7 +50,7 @@ class _Rules:
         max_piece_fraction: Largest area of a piece that such colors tell, relative to the object.
     """
 
-    view_gaps: tuple[int, ...] = (2, 4, 7, 11, 17, 27)
+    view_gaps: tuple[int, ...] = (2, 5, 11, 22)
     reach: float = 0.5
     margin_cells: int = 2
     drift_cells: float = 0.1

@@ -45,7 +45,7 @@ NUM_EXTRA_SOURCES = 8
 """Number of evenly spaced frames tried when the regular sources leave a hole."""
 
 MAX_OBJECT_GAP_FRAMES = 8
-"""Distance in time up to which synthesized texture follows an object, which turns and bends."""
+"""Distance in time up to which a guess follows an object, which turns and bends."""
 
 MAX_PLATES = 4
 """Number of the nearest clean plates that a frame uses."""
@@ -181,7 +181,8 @@ class Inpainter:
         for side in sides:
             is_moving = hole.cells & (mosaic.error > MAX_STATIC_ERROR)
             if is_moving.sum() > MIN_MOVING_FRACTION * hole.cells.sum():
-                chain = aligner.by_flow(hole, side[: SOURCE_GAPS[-1]])
+                reach = SOURCE_GAPS[-1] if mosaic.missing.any() else MAX_OBJECT_GAP_FRAMES
+                chain = aligner.by_flow(hole, side[:reach])
                 mosaic.add_sources((view for view in chain if view.source in sources), is_moving)
         for objects, side in product(self._objects, sides):
             nearby = [s for s in sources if s in side]

@@ -67,20 +67,20 @@ class ShadowRules:
         max_doubt: Fraction of a shadow that may seem to be missing before its frame is reported.
     """
 
-    source_gaps: tuple[int, ...] = (3, 6, 10, 16, 25, 40, 80)
+    source_gaps: tuple[int, ...] = (4, 9, 16, 30, 70)
     carry_gaps: tuple[int, ...] = (1, 2, 4, 8, 16, 32, 64)
     search_radius: float = 3.0
     contact_radius: float = 0.15
-    min_contact_fraction: float = 0.5
+    min_contact_fraction: float = 0.25
     detached_radius: float = 1.5
-    min_detached_fraction: float = 0.8
+    min_detached_fraction: float = 0.6
     penumbra_darkening: float = 0.06
     umbra_darkening: float = 0.2
     hard_darkening: float = 0.4
     max_tint: float = 0.5
     min_vote_fraction: float = 0.35
     min_seen_fraction: float = 0.1
-    min_core_fraction: float = 0.005
+    min_core_fraction: float = 0.008
     max_gap_cells: int = 8
     margin_cells: int = 2
     fade_radius: float = 0.1
@@ -112,10 +112,14 @@ def label_shadows(run: Run, masks: Mapping[int, np.ndarray]) -> PackedLabels:
             candidates = dict(zip(visible, found, strict=True))
         linked = detector.link_candidates(candidates)
         results = map_in_order(lambda t: detector.complete(linked, t), visible)  # noqa: B023
+        shares = {}
         for t, (shadow, doubt) in zip(visible, results, strict=True):
             shadows[t][shadow] = label
+            shares[t] = (shadow & ~visible[t]).sum() / visible[t].sum()
             if doubt > detector.rules.max_doubt:
                 doubts[t] = max(doubt, doubts.get(t, 0))
+        usual = np.percentile([*shares.values()], 75)  # a shadow hardly vanishes
+        doubts |= {t: 1 - share / usual for t, share in shares.items() if share < usual / 4}
     if not shadows.any():
         log.warning("no shadow was found: if it hardly moves, include it in the mask")
     problem = "part of the shadow may remain, unless you include it in the mask"
@@ -178,13 +182,14 @@ class ShadowDetector:
         umbra = penumbra & (dark > needed)
         drop = drops / np.maximum(dark, 1)
         core = ~dilate(~umbra, 1)
+        core = keep_connected(core, core, rules.min_core_fraction * size**2)
         hard = core & (drop > rules.hard_darkening)
         middle = np.exp(spread(brightness + drop / 2, hard, 2))
         # Parts of a long shadow are lit in no view, but they are as dark as the rest.
         is_dark = dilate(~dilate((brightness > np.log(middle)) | ~free, 1), 1)
         hard |= keep_connected(is_dark, hard, min_fraction=rules.min_seen_fraction)
         joined = dilate(penumbra | hard, rules.max_gap_cells / 2)
-        joined = keep_connected(joined, core, rules.min_core_fraction * size**2)
+        joined = keep_connected(joined, core)
         levels = np.zeros(self._footage.size, np.uint8)
         inside = ~dilate(~joined, rules.max_gap_cells / 2)
         levels[box] = (hard * (middle - BLACK_OFFSET)).clip(1 + umbra, 255) * inside
@@ -193,7 +198,7 @@ class ShadowDetector:
     def link_candidates(self, candidates: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
         """Select the levels of the object's shadow among the candidates of all frames.
 
-        Regions that overlap in adjacent frames form a group. A group is a shadow if it mostly
+        Regions that overlap in adjacent frames form a group. A group is a shadow if it often
         touches the object, or accompanies it through the shot; passing traffic does neither.
         """
         rules = self.rules

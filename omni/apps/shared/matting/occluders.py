@@ -12,7 +12,7 @@ import numpy as np
 
 from omni.apps.shared.regions import extend_values, measure_distance
 from omni.geometry.labels import dilate, dilate_square, measure_components
-from omni.runtime.kernels import as_input, kernel
+from omni.runtime.kernels import as_input, inline_kernel, kernel
 
 __all__ = ["find_occluders"]
 
@@ -184,14 +184,14 @@ class _Patch(NamedTuple):
                 break
             shifts.append(shift)
             y, x = shift
-            remaining = _count_matches(frame, self.neighbors, y, x, True, NUM_SAMPLES // 2)
+            remaining = _remains(frame, self.neighbors, y, x)
             num_free = 0 if remaining or covered[s][*points.T].mean() > 0.25 else num_free + 1
             if num_free == MIN_FREE_FRAMES:
                 return shifts, True
         return shifts, False
 
 
-@kernel
+@inline_kernel
 def _count_matches(
     frame: np.ndarray, samples: _Samples, dy: int, dx: int, alike: bool, max_misses: int
 ) -> int:
@@ -209,6 +209,11 @@ def _count_matches(
         if misses > min(max_misses, 3 + 1.3 * n * max_misses / len(points)):
             return 0
     return len(points) - misses
+
+
+@kernel
+def _remains(frame: np.ndarray, samples: _Samples, y: int, x: int) -> bool:
+    return _count_matches(frame, samples, y, x, True, NUM_SAMPLES // 2) > 0
 
 
 @kernel

@@ -31,7 +31,7 @@ MIN_SCALE = 0.4
 COVER_MARGIN_PX = 6
 """Distance from a mask within which another frame may still show the object."""
 
-SOURCE_GAPS = (1, 2, 3, 5, 8, 12, 17, 24)
+SOURCE_GAPS = (1, 2, 4, 7, 11, 17, 24)
 """Frame offsets of the sources of the backdrop, in both directions."""
 
 REACH_PX = 48

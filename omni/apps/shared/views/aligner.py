@@ -37,7 +37,7 @@ MIN_TRAVEL_CELLS = 4.0
 NUM_VIEWS = 2
 """Number of sources on either side that should show a wanted cell, so that they can be compared."""
 
-MIN_USEFUL_FRACTION = 0.1
+MIN_USEFUL_FRACTION = 0.15
 """Fraction of the wanted cells to which a source must add."""
 
 MAX_SWEPT_CELLS = 36_000
@@ -123,7 +123,9 @@ class Aligner:
             shown = {s: self.footage.is_unmasked(s, guess(cameras[s])) for s in chosen}
             chosen = _choose_sources(t, shown, wanted)
         gains = {
-            s: self._estimate_gain(t, s, start, ends[s]) for s in ends if s in {*chosen, *also}
+            s: self._estimate_gain(t, s, start[::2], ends[s][::2])
+            for s in ends
+            if s in {*chosen, *also}
         }
         images = [self._read_gray(s, gains.get(s, 1) / window.contrast) for s in (t, *chosen)]
         stride = 1 if is_fine and window.known.size < MAX_SWEPT_CELLS else 2
@@ -177,6 +179,7 @@ class Aligner:
         votes = np.zeros(len(start))
         for s, xy in zip(frames, end, strict=True):
             xy[:] = self._tracks.move(window.t, s, start)
+        for s, xy in zip(frames[::3], end[::3], strict=True):
             shift = subject(s) - center
             if np.isfinite(shift).all() and (plane := fit_plane(start, xy)) is not None:
                 if (

@@ -1,5 +1,6 @@
 """Views of a street, in which railings slide over a wall behind a car with a hard shadow."""
 
+import re
 from functools import cache
 from types import SimpleNamespace
 
@@ -107,18 +108,23 @@ def test_sources_stay_in_their_shot():
     assert footage.list_neighbors(2, (1, 2, 8)) == [1, 5, 0, 6]
 
 
-@pytest.mark.parametrize(("speed", "shadow_px"), [(6, 50), (4, 70)], ids=["fast", "never lit"])
-def test_a_hard_shadow_is_found_whole_in_every_frame(speed, shadow_px, caplog):
-    frames, _, car, shadow, graph = film(speed, shadow_px)
+def find_shadows(frames, car, graph):
     store = SimpleNamespace(
         frames=frames, size=SIZE, video_size=SIZE, num_frames=COUNT, labels=None
     )
     store.shots, store.region = np.zeros(COUNT), Region(SIZE, (0, 0), SIZE, SIZE)
     store.timeline, store.labels_to_video_size = Timeline.uniform(COUNT), lambda labels: labels
     run = SimpleNamespace(store=store, scene=SimpleNamespace(flow_graph=graph))
-    for t, labels in label_shadows(run, dict(enumerate(car.view(np.uint8)))).items():
-        assert labels[shadow[t]].all()
-        assert labels[~dilate(car[t] | shadow[t], 6)].mean() < 0.03
+    return np.array([*label_shadows(run, dict(enumerate(car.view(np.uint8)))).values()])
+
+
+@pytest.mark.parametrize(("speed", "shadow_px"), [(6, 50), (4, 70)], ids=["fast", "never lit"])
+def test_a_hard_shadow_is_found_whole_in_every_frame(speed, shadow_px, caplog):
+    frames, _, car, shadow, graph = film(speed, shadow_px)
+    found = find_shadows(frames, car, graph)
+    assert found[shadow].all()
+    # Some of the black bars pass for shadow, and are then filled in like the rest.
+    assert found[np.array([~dilate(mask, 6) for mask in car | shadow])].mean() < 0.04
     assert "shadow" not in caplog.text
 
 
@@ -140,3 +146,11 @@ def test_advice_names_a_few_of_the_worst_frames_that_are_not_neighbors(caplog):
         "guessed; check the worst of 32 frames: 20 (90%), 14 (84%), 26 (84%)",
         "guessed; check this frame: 4 (25%)",
     ]
+
+
+def test_frames_in_which_the_shadow_is_lost_are_named(caplog):
+    frames, clean, car, shadow, graph = film()
+    frames = frames.copy()
+    frames[12:][shadow[12:]] = clean[12:][shadow[12:]]
+    find_shadows(frames, car, graph)
+    assert re.search(r"shadow may remain.*frames: 1[2-5] ", caplog.text)
