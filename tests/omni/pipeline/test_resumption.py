@@ -61,7 +61,7 @@ COMMANDS = {
     "paint --image layer.png -o out/####.png": [
         *(*PREPROCESSING, "fit", "tracking the paint", "painting")
     ],
-    "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "fit", "inpainting"],
+    "inpaint --masks mask.png -o out/####.png": [*PREPROCESSING, "inpainting"],
     "layers --masks mask.png --with-shadow -o out": [
         *(*PREPROCESSING, "fit", "shadow 1", "separating", "layers")
     ],
