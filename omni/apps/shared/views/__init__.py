@@ -1,4 +1,4 @@
-"""Align other frames with a frame, to see what lies behind its masks or beyond its border.
+"""Align other frames with a frame, to recover its occluded and out-of-frame background.
 
 The `aligner` returns each frame as a `view`, which is matched in `exposure`. It fits the `cameras`
 to the `tracks` outside the masks of the `footage`, and a `sweep` finds the depth between these.
