@@ -20,7 +20,7 @@ from omni.runtime.threads import locked_cache
 __all__ = ["Aligner"]
 
 TRACK_SPACING_CELLS = 10
-"""Spacing of the points to which a frame's plane and exposure are fitted."""
+"""Spacing of the points to which a frame's plane is fitted, and the widest near a hole."""
 
 FLOW_SPACING_CELLS = 4
 """Spacing of the flow that is followed."""
