@@ -12,21 +12,21 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.hidden_outline import drop_slivers
 from omni.apps.shared.inpainting.known_objects import find_other_objects
-from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.apps.shared.regions import (
+    close_gaps,
+    drop_slivers,
+    erode,
+    keep_connected,
+    measure_distance,
+)
 from omni.apps.shared.views.aligner import Aligner
 from omni.apps.shared.views.footage import Footage
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.transients import find_transients
 from omni.apps.shared.views.view import Window
 from omni.correspondences import FlowGraph
-from omni.geometry.labels import (
-    PackedLabels,
-    dilate,
-    find_bounding_box,
-    resize_nearest,
-)
+from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
 
@@ -90,10 +90,9 @@ class _PartFinder:
         own, other = np.zeros((2, (256 // COLOR_STEP_GRAY_LEVELS) ** 3))
         for t in range(len(footage.shots)):
             bins = _find_bins(footage.frames[t])
-            own += np.bincount(
-                bins[~dilate(footage.masks(t) == 0, footage.cell_px)], minlength=len(own)
-            )
-            other += np.bincount(bins[footage.masks(t) == 0], minlength=len(own))
+            mask = footage.masks(t) > 0
+            own += np.bincount(bins[erode(mask, footage.cell_px)], minlength=len(own))
+            other += np.bincount(bins[~mask], minlength=len(own))
         self._is_own_color = own > rules.min_color_fraction * own.sum()
         self._is_rare = own * other.sum() > rules.min_color_odds * other * own.sum()
 
@@ -126,7 +125,7 @@ class _PartFinder:
         parts = dilate(rare, margin)
         is_large = keep_connected(parts, rare, min_area=rules.max_piece_fraction * mask.sum())
         loose |= parts & ~is_large & ~keep_connected(parts, rare & is_foreign)
-        found[box] = ~dilate(~dilate(loose | mask[box], margin), margin) & dilate(loose, margin)
+        found[box] = close_gaps(loose | mask[box], margin) & dilate(loose, margin)
         return found
 
 

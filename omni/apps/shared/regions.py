@@ -3,10 +3,13 @@
 import cv2
 import numpy as np
 
-from omni.geometry.labels import label_components
+from omni.geometry.labels import dilate, label_components
 
 __all__ = [
     "DETAIL_SIDE_PX",
+    "close_gaps",
+    "drop_slivers",
+    "erode",
     "extend_values",
     "find_center",
     "keep_connected",
@@ -25,6 +28,21 @@ COARSE_WEIGHT = 0.05
 def list_labels(labels: np.ndarray) -> list[int]:
     """Return the values other than 0 of a uint8 array."""
     return (np.flatnonzero(np.bincount(labels.ravel())[1:]) + 1).tolist()
+
+
+def erode(mask: np.ndarray, radius: float) -> np.ndarray:
+    """Shrink an (H, W) bool mask by a disk."""
+    return ~dilate(~mask, radius)
+
+
+def drop_slivers(mask: np.ndarray, radius: float = 2) -> np.ndarray:
+    """Remove the parts of an (H, W) bool mask that are too thin for a disk (opening)."""
+    return dilate(erode(mask, radius), radius)
+
+
+def close_gaps(mask: np.ndarray, radius: float) -> np.ndarray:
+    """Fill the gaps of an (H, W) bool mask that are too thin for a disk (closing)."""
+    return erode(dilate(mask, radius), radius)
 
 
 def measure_distance(mask: np.ndarray, exact: bool = True) -> np.ndarray:

@@ -8,8 +8,7 @@ from collections.abc import Callable, Sequence
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.hidden_outline import drop_slivers
-from omni.apps.shared.regions import keep_connected
+from omni.apps.shared.regions import close_gaps, drop_slivers, keep_connected
 from omni.apps.shared.views.aligner import Aligner
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.coords import length, remap_image
@@ -54,7 +53,7 @@ def find_carrier(
     box = find_bounding_box(masked, round(SEARCH_RADIUS * np.sqrt(masked.sum())))
     masked = masked[box]
     along = np.any([_find_companions(flow, aligner, t, s, box) for s in (t - 1, t + 1)], 0)
-    along = drop_slivers(~dilate(~dilate(along, MAX_GAP_CELLS), MAX_GAP_CELLS) & ~masked)
+    along = drop_slivers(close_gaps(along, MAX_GAP_CELLS) & ~masked)
     along = keep_connected(along, along, min_area=MIN_AREA_RATIO * masked.sum())
     for read in labeled:
         along &= ~keep_connected(along, read(t)[box] > 0, min_fraction=MAX_LABELED_FRACTION)

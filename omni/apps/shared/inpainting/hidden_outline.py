@@ -8,10 +8,7 @@ from scipy.sparse.linalg import spsolve
 from omni.geometry.coords import pixel_centers, remap_image
 from omni.geometry.labels import dilate, find_bounding_box, label_components
 
-__all__ = ["SLIVER_RADIUS_CELLS", "continue_outline", "drop_slivers"]
-
-SLIVER_RADIUS_CELLS = 2
-"""Half the width up to which a labeled area is taken for a disagreement between two masks."""
+__all__ = ["continue_outline"]
 
 MIN_PROBABILITY = 0.5
 """Chance of meeting the object that a cell needs."""
@@ -21,11 +18,6 @@ MIN_JOINING_PROBABILITY = 0.25
 
 MAX_UNKNOWNS = 3000
 """Number of cells of a hole above which the outline is continued on a coarser grid."""
-
-
-def drop_slivers(mask: np.ndarray) -> np.ndarray:
-    """Remove the thin parts of a bool mask (h, w)."""
-    return dilate(~dilate(~mask, SLIVER_RADIUS_CELLS), SLIVER_RADIUS_CELLS)
 
 
 def continue_outline(visible: np.ndarray, hidden: np.ndarray) -> np.ndarray:

@@ -14,7 +14,7 @@ from omni.apps.shared.inpainting.known_objects import Hole, KnownObjects
 from omni.apps.shared.inpainting.mosaic import Mosaic
 from omni.apps.shared.inpainting.seam import blend_seam, soften_outlines
 from omni.apps.shared.inpainting.spatial import synthesize_texture
-from omni.apps.shared.regions import list_labels
+from omni.apps.shared.regions import erode, list_labels
 from omni.apps.shared.views.aligner import Aligner
 from omni.apps.shared.views.footage import CACHED_FRAMES
 from omni.apps.shared.views.tracks import FlowTracks
@@ -127,7 +127,7 @@ class Inpainter:
                 surfaces = hole.to_pixels(objects.find_surfaces(hole)[0], cv2.INTER_NEAREST)
                 fill = soften_outlines(fill, surfaces, hole.to_pixels(unseen), footage.cell_px)
             context = rendered & ~dilated[box]
-            fill = match_blur(fill, original, ~dilate(~context, 2))
+            fill = match_blur(fill, original, erode(context, 2))
             fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)

@@ -16,13 +16,9 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.hidden_outline import (
-    SLIVER_RADIUS_CELLS,
-    continue_outline,
-    drop_slivers,
-)
+from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
-from omni.apps.shared.regions import list_labels, measure_distance
+from omni.apps.shared.regions import drop_slivers, list_labels, measure_distance
 from omni.apps.shared.views.footage import CACHED_FRAMES
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import View, Window
@@ -35,6 +31,9 @@ __all__ = ["Hole", "KnownObjects", "find_other_objects"]
 
 MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
+
+SLIVER_RADIUS_CELLS = 2
+"""Half the width up to which a labeled area is taken for a disagreement between two masks."""
 
 VOTING_GAPS = (-12, -9, -6, -4, -2, -1, 0, 1, 2, 4, 6, 9, 12)
 """Offsets of the frames that vote on the background of a hole. They outlast a post that passes."""
@@ -157,7 +156,7 @@ class KnownObjects:
         guess = labels.copy()
         near = dilate(masked, 2 * SLIVER_RADIUS_CELLS)
         for label in list_labels(labels[near]):
-            visible = drop_slivers(labels == label)
+            visible = drop_slivers(labels == label, SLIVER_RADIUS_CELLS)
             guess[(labels == label) & ~visible & near] = 0
             guess[continue_outline(visible, masked)] = label
         return guess

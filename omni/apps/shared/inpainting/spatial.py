@@ -6,7 +6,7 @@ import cv2
 import numpy as np
 import patchmatch
 
-from omni.apps.shared.regions import measure_distance
+from omni.apps.shared.regions import erode, measure_distance
 from omni.geometry.labels import dilate, find_bounding_box
 
 __all__ = ["inpaint_spatial", "synthesize_texture"]
@@ -29,7 +29,7 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
 
     The arguments and the result are those of `inpaint_spatial`.
     """
-    thick = ~dilate(~missing, PATCH_RADIUS_PX)
+    thick = erode(missing, PATCH_RADIUS_PX)
     excluded = excluded & ~missing
     image = inpaint_spatial(image, missing, excluded)
     if not thick.any() or (missing | excluded).all() or not patchmatch.patchmatch_available:

@@ -19,6 +19,9 @@ from scipy.cluster.hierarchy import DisjointSet
 from omni.apps.shared.inpainting.known_objects import find_other_objects
 from omni.apps.shared.messages import warn_about_frames
 from omni.apps.shared.regions import (
+    close_gaps,
+    drop_slivers,
+    erode,
     find_center,
     keep_connected,
     list_labels,
@@ -178,21 +181,21 @@ class ShadowDetector:
         needed = np.maximum(rules.min_vote_fraction * total, np.clip(total / 2, 0.5, 1.5))
         free = self._footage.to_cells(self._footage.masks(t))[box] == 0
         # Misaligned edges leave slivers; markings and railings cut a shadow into pieces.
-        penumbra = dilate(~dilate((faint <= needed) | ~free, 1), 1)
+        penumbra = drop_slivers((faint > needed) & free, 1)
         umbra = penumbra & (dark > needed)
         drop = drops / np.maximum(dark, 1)
-        core = ~dilate(~umbra, 1)
+        core = erode(umbra, 1)
         core = keep_connected(core, core, rules.min_core_fraction * size**2)
         hard = core & (drop > rules.hard_darkening)
-        middle = np.exp(spread(brightness + drop / 2, hard, 2))
+        middle = spread(brightness + drop / 2, hard, 2)
         # Parts of a long shadow are lit in no view, but they are as dark as the rest.
-        is_dark = dilate(~dilate((brightness > np.log(middle)) | ~free, 1), 1)
+        is_dark = drop_slivers((brightness <= middle) & free, 1)
         hard |= keep_connected(is_dark, hard, min_fraction=rules.min_seen_fraction)
         joined = dilate(penumbra | hard, rules.max_gap_cells / 2)
         joined = keep_connected(joined, core)
         levels = np.zeros(self._footage.size, np.uint8)
-        inside = ~dilate(~joined, rules.max_gap_cells / 2)
-        levels[box] = (hard * (middle - BLACK_OFFSET)).clip(1 + umbra, 255) * inside
+        inside = erode(joined, rules.max_gap_cells / 2)
+        levels[box] = (hard * (np.exp(middle) - BLACK_OFFSET)).clip(1 + umbra, 255) * inside
         return levels
 
     def link_candidates(self, candidates: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
@@ -250,12 +253,12 @@ class ShadowDetector:
         level = np.where(shadows[t] > 2, shadows[t], carried.max(0))
         is_dark = gray < spread(level.astype(np.float32), (shadows[t] > 2) + 1e-6 * (level > 2))
         near = measure_distance(level > 2, exact=False) < rules.contact_radius * self._sizes[t]
-        dark = dilate(~dilate(~is_dark | self._footage.get_masked(t), 1), 1)
+        dark = drop_slivers(is_dark & ~self._footage.get_masked(t), 1)
         shadow |= keep_connected(dark & near, dilate(shadow, 1))
         radius = rules.max_gap_cells / 2
-        closed = ~dilate(~dilate(shadow | self._masks[t], radius), radius) & dilate(shadow, radius)
+        closed = close_gaps(shadow | self._masks[t], radius) & dilate(shadow, radius)
         # A wide penumbra fades out beyond what can be measured.
-        soft = ~dilate(own != 1, radius)
+        soft = erode(own == 1, radius)
         fading = measure_distance(soft, exact=False) < radius + rules.fade_radius * self._sizes[t]
         shadow = dilate(closed, rules.margin_cells) | fading
         rim = dilate(shadow, 1) & ~shadow & ~self._footage.get_masked(t)

@@ -12,7 +12,7 @@ from omni.apps.shared.matting.band import Band, find_darkened, make_band
 from omni.apps.shared.matting.color_models import LEVELS, compute_likelihood, fit_color_models
 from omni.apps.shared.matting.prior import AlphaPrior
 from omni.apps.shared.matting.smoothing import Smoother
-from omni.apps.shared.regions import keep_connected
+from omni.apps.shared.regions import drop_slivers, keep_connected
 from omni.geometry.labels import dilate, measure_components
 
 __all__ = ["solve_alpha"]
@@ -76,7 +76,7 @@ def solve_alpha(
     mask = mask & ~excluded
     if excluded.any():  # the rim of an occluder is no thin part of the object
         radius = max(1, 2 * scale)
-        mask &= dilate(~dilate(~mask, radius), radius) | ~dilate(excluded, 2 * radius)
+        mask &= drop_slivers(mask, radius) | ~dilate(excluded, 2 * radius)
     alpha = mask.astype(np.float32)
     if mask.all() or not mask.any():
         return alpha

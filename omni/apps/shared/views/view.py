@@ -7,11 +7,10 @@ from typing import Self
 import cv2
 import numpy as np
 
-from omni.apps.shared.regions import spread
+from omni.apps.shared.regions import erode, spread
 from omni.apps.shared.views.exposure import estimate_shading
 from omni.apps.shared.views.footage import Footage
 from omni.geometry.coords import length, pixel_centers, remap_image
-from omni.geometry.labels import dilate
 
 __all__ = ["View", "Window", "mean_channels"]
 
@@ -136,7 +135,7 @@ class View:
     def refine(self) -> Self:
         """Correct the alignment by one smooth Lucas-Kanade step on the known cells."""
         window = self.window
-        usable = ~dilate(~(self.valid & window.known), 1)
+        usable = erode(self.valid & window.known, 1)
         target = mean_channels(window.colors) / window.contrast
         dx = cv2.Sobel(target, -1, 1, 0, ksize=1, scale=0.5)
         dy = cv2.Sobel(target, -1, 0, 1, ksize=1, scale=0.5)
