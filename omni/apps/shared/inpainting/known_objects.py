@@ -7,7 +7,7 @@ Conversely, the ground that other frames show behind a rider's leg is not what t
 Shapes: h x w cells of a frame, R x C cells around a hole. Positions are in cells.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from itertools import product
@@ -19,15 +19,15 @@ import numpy as np
 from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
 from omni.apps.shared.regions import drop_slivers, list_labels, measure_distance
-from omni.apps.shared.views.footage import CACHED_FRAMES
+from omni.apps.shared.views.footage import CACHED_FRAMES, Footage
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import View, Window
 from omni.geometry.coords import length, remap_image
-from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
+from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["Hole", "KnownObjects", "find_other_objects"]
+__all__ = ["Hole", "KnownObjects", "find_other_objects", "mask_all_objects"]
 
 MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
@@ -59,6 +59,19 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     is_other = covered < MAX_OTHER_OVERLAP * np.bincount(labels.ravel(), minlength=256)
     is_other[UNKNOWN_LABEL] = False
     return labels * is_other[labels]
+
+
+def mask_all_objects(store: Store, masks: Mapping[int, np.ndarray]) -> tuple[PackedLabels, Footage]:
+    """Return labels (H, W) at the processing size, and a run's frames without any known object."""
+    empty = np.zeros(store.video_size, np.uint8)
+    labels = PackedLabels(
+        (t, resize_nearest(store.region.crop(masks.get(t, empty)), store.size))
+        for t in range(len(store.shots))
+    )
+    occupied = PackedLabels(
+        (t, own | find_other_objects(store, t, masks.get(t, empty))) for t, own in labels.items()
+    )
+    return labels, Footage(store.frames, occupied.__getitem__, store.shots)
 
 
 @dataclass(frozen=True, eq=False)

@@ -16,7 +16,7 @@ import cv2
 import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 
-from omni.apps.shared.inpainting.known_objects import find_other_objects
+from omni.apps.shared.inpainting.known_objects import mask_all_objects
 from omni.apps.shared.messages import warn_about_frames
 from omni.apps.shared.regions import (
     close_gaps,
@@ -29,10 +29,9 @@ from omni.apps.shared.regions import (
     spread,
 )
 from omni.apps.shared.views.aligner import Aligner
-from omni.apps.shared.views.footage import Footage
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import Window, mean_channels
-from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
+from omni.geometry.labels import PackedLabels, dilate, find_bounding_box
 from omni.pipeline import Run
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.threads import map_in_order
@@ -93,16 +92,7 @@ class ShadowRules:
 def label_shadows(run: Run, masks: Mapping[int, np.ndarray]) -> PackedLabels:
     """Extend (H, W) uint8 labels by frame index to their shadows, and warn of doubtful frames."""
     store = run.store
-    empty = np.zeros(store.video_size, np.uint8)
-    labels = PackedLabels(
-        (t, resize_nearest(store.region.crop(masks.get(t, empty)), store.size))
-        for t in range(store.num_frames)
-    )
-    # Other objects may be dark too.
-    occupied = PackedLabels(
-        (t, own | find_other_objects(store, t, masks.get(t, empty))) for t, own in labels.items()
-    )
-    footage = Footage(store.frames, occupied.__getitem__, store.shots)
+    labels, footage = mask_all_objects(store, masks)  # others may be dark too
     aligner = Aligner(FlowTracks(footage, run.scene.flow_graph))
     shadows = np.zeros((store.num_frames, *footage.size), np.uint8)
     doubts: dict[int, float] = {}
@@ -130,7 +120,7 @@ def label_shadows(run: Run, masks: Mapping[int, np.ndarray]) -> PackedLabels:
 
     def enlarge(t: int) -> np.ndarray:
         shadow = Window(footage, t).to_pixels(shadows[t], cv2.INTER_NEAREST)
-        return store.labels_to_video_size(shadow * (occupied[t] == labels[t]))
+        return store.labels_to_video_size(shadow * (footage.masks(t) == labels[t]))
 
     return PackedLabels((t, np.where(mask > 0, mask, enlarge(t))) for t, mask in masks.items())
 

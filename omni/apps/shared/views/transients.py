@@ -23,17 +23,18 @@ MIN_VOTE_FRACTION = 0.6
 
 
 def find_transients(
-    window: Window, views: Iterable[View], drift: float
+    window: Window, views: Iterable[View], drift: float, slack: int = 1
 ) -> tuple[np.ndarray, np.ndarray]:
     """Mark the cells (R, C) of 8-bit footage whose color most views lack, and those with enough.
 
-    The views may be off by a cell, and by `drift` cells for each frame of their distance.
+    The views may be off by `slack` cells, and by `drift` more for each frame of their distance.
     """
     image = cv2.convertScaleAbs(window.colors)
     differing, total = np.zeros((2, *window.known.shape), np.uint8)
     for view in views:
         colors = cv2.convertScaleAbs(view.colors)
-        kernel = np.ones((2 * round(1 + drift * abs(view.source - window.t)) + 1,) * 2, np.uint8)
+        radius = round(slack + drift * abs(view.source - window.t))
+        kernel = np.ones((2 * radius + 1,) * 2, np.uint8)
         darker = cv2.subtract(cv2.erode(colors, kernel), image)
         brighter = cv2.subtract(image, cv2.dilate(colors, kernel))
         excess = np.maximum.reduce(cv2.split(cv2.max(darker, brighter)))
