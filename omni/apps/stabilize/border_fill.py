@@ -226,13 +226,10 @@ class _Border:
         for area in (areas == k for k in range(1, count)):
             inner = self._tiles.split(area)
             rows = np.flatnonzero(inner.any(1))
-            shares = np.array(
-                [self._find_cover(view, rows)[2][inner[rows]].mean() for view in views]
-            )
-            view = views[np.argmax(shares >= 0.95 * shares.max())]  # the nearest that has all of it
-            xy, margin, cover = map(
-                self._tiles.join, self._find_cover(view, np.arange(len(view.xy)))
-            )
+            shares = [self._find_cover(view, rows)[2][inner[rows]].mean() for view in views]
+            view = views[np.argmax(shares >= 0.95 * np.max(shares))]  # the nearest that has it all
+            everywhere = np.arange(len(view.xy))
+            xy, margin, cover = map(self._tiles.join, self._find_cover(view, everywhere))
             structure = keep_connected(cover, area, min_fraction=MIN_HIDDEN_FRACTION)
             structure |= area & (hiding[area].mean() >= MIN_LINGERING_FRAMES)
             distance = measure_distance(structure & ~frozen, exact=False)

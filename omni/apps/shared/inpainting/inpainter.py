@@ -61,13 +61,10 @@ class InpaintedFrame:
     Attributes:
         image: (H, W, 3) result in the dtype of the input, unchanged outside the dilated mask.
         unseen: (H, W) bool mask of the pixels that no frame reveals. Their texture is synthesized.
-        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because they do
-            not move like a static scene.
     """
 
     image: np.ndarray
     unseen: np.ndarray
-    by_flow: np.ndarray
 
 
 class Inpainter:
@@ -98,7 +95,7 @@ class Inpainter:
     def inpaint(self, t: int) -> InpaintedFrame:
         """Inpaint the frame with index `t`. The result does not depend on earlier calls."""
         result = self._get_frame(int(t))
-        return InpaintedFrame(result.image.copy(), result.unseen, result.by_flow)
+        return replace(result, image=result.image.copy())
 
     def _sample_labels(self, read: Callable[[int], np.ndarray], t: int) -> np.ndarray:
         """Return the labels (h, w) at the centers of the cells of frame `t`."""
@@ -107,14 +104,14 @@ class Inpainter:
 
     def _render_frame(self, t: int) -> InpaintedFrame:
         footage = self._footage
-        frame = self._footage.frames[t]
-        mask = self._footage.masks(t) > 0
-        result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
+        frame = footage.frames[t]
+        mask = footage.masks(t) > 0
+        result = InpaintedFrame(np.array(frame), np.zeros(mask.shape, bool))
         dilated = dilate(mask, footage.margin_px)
         for hole in self._find_holes(t):
             mosaic, unseen = self._collect_candidates(hole)
             box = hole.pixel_box
-            fill, rendered, by_flow = mosaic.render()
+            fill, rendered = mosaic.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
             fill = np.where(rendered[..., None], fill, original)
@@ -131,7 +128,6 @@ class Inpainter:
             fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)
-            result.by_flow[box] |= region & by_flow & ~result.unseen[box]
         return result
 
     def _synthesize(

@@ -28,9 +28,6 @@ ERROR_PER_FRAME = 0.004
 MAX_ERROR = 0.3
 """Limit on a cell's squared error. Beyond it, a post in front would favor views that show it."""
 
-SELECTIVITY = 1.0
-"""Power of the inverse error by which candidates are weighted. Higher values blur less."""
-
 AGREEMENT_ERROR = 0.05
 """Squared difference from a cell's best candidate at which the weight of another falls to 1/4."""
 
@@ -106,11 +103,8 @@ class Mosaic:
         # Only half of the shading is forgiven, because a strong one suggests another surface.
         # Cells that cannot be compared count a little as mismatches, or no evidence would win.
         error = self._compare(hole.colors, cv2.addWeighted(view.sampled, 0.5, view.colors, 0.5, 0))
-        error = spread(
-            np.where(compared, error.clip(max=MAX_ERROR), 1),
-            compared + np.float32(1e-3) * hole.known,
-            2,
-        )
+        error = np.where(compared, error.clip(max=MAX_ERROR), 1)
+        error = spread(error, compared + np.float32(1e-3) * hole.known, 2)
         error[~offered] = np.inf
         np.minimum(self.error, error, out=self.error)
         gap = max(1, abs(view.source - hole.t))
@@ -120,35 +114,28 @@ class Mosaic:
         self._candidates.append(_Candidate(view, error, is_painted))
         return offered
 
-    def render(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-        """Render the pixels of the hole's box.
-
-        Returns:
-            The float32 image, the mask of the pixels that have a value, and the mask of those
-            that flow contributes most of.
-        """
+    def render(self) -> tuple[np.ndarray, np.ndarray]:
+        """Return the float32 image of the hole's box, and the mask of its pixels with a value."""
         hole = self.hole
-        by_flow = np.zeros_like(self.error)
-        total = hole.to_pixels(by_flow).copy()
+        total = np.zeros(hole.pixel_grid.shape[:2], np.float32)
         image = np.zeros((*total.shape, 3), np.float32)
         offered = np.zeros_like(hole.cells)
         for (view, error, _), weight in zip(self._candidates, self._weigh(), strict=True):
             if weight[hole.cells].any():
-                by_flow += (not view.is_static) * weight
                 offered |= weight > 0
                 weight = cv2.GaussianBlur(weight, (0, 0), CROSS_FADE_CELLS)
                 weight = hole.to_pixels(weight) * hole.to_pixels(np.isfinite(error))
                 cv2.accumulateProduct(view.render(), cv2.merge([weight] * 3), image)
                 total += weight
         rendered = hole.to_pixels(offered) & (total > 1e-9)
-        return image / np.maximum(total, 1e-9)[..., None], rendered, hole.to_pixels(by_flow > 0.5)
+        return image / np.maximum(total, 1e-9)[..., None], rendered
 
     def _weigh(self) -> np.ndarray:
         """Return weights (K, R, C) that add up to 1 in the cells that have a candidate."""
         if not self._candidates:
             return np.zeros(0)
         views, errors, is_painted = zip(*self._candidates, strict=True)
-        priors = np.stack(errors) ** -SELECTIVITY
+        priors = 1 / np.stack(errors)
         weights = priors
         for _ in range(2):  # mean shift, toward the colors that most views have
             shares = weights / (weights.sum(0) + 1e-30)
@@ -156,16 +143,13 @@ class Mosaic:
             for view, share in zip(views, shares, strict=True):
                 cv2.accumulateProduct(view.colors, cv2.merge([share] * 3), mean)
             weights = priors * self._measure_agreement(mean)
-        best = np.take_along_axis(
-            np.stack([view.colors for view in views]), weights.argmax(0)[None, ..., None], 0
-        )
-        weights = priors * self._measure_agreement(best[0]) ** 2
+        colors = np.stack([view.colors for view in views])
+        best = np.take_along_axis(colors, weights.argmax(0)[None, ..., None], 0)[0]
+        weights = priors * self._measure_agreement(best) ** 2
         weights = np.maximum(weights - MIN_WEIGHT * weights.max(0), 0)
         if any(is_painted):  # plates fade into each other over time
-            nearness = [1 / (abs(view.source - self.hole.t) + 1e-6) for view in views]
-            painted = (priors > 0) * np.multiply(is_painted, nearness, dtype=np.float32)[
-                :, None, None
-            ]
+            gaps = np.array([abs(view.source - self.hole.t) for view in views], np.float32)
+            painted = (priors > 0) * (is_painted / (gaps + 1e-6))[:, None, None]
             weights = np.where(painted.any(0), painted, weights)
         return weights / (weights.sum(0) + 1e-30)
 

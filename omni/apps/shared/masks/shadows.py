@@ -261,9 +261,8 @@ class ShadowDetector:
         zoom = self._sizes[s] / self._sizes[t]
         shift = self._get_center(s) - 0.5 - zoom * (self._get_center(t) - 0.5)
         matrix = np.c_[zoom * np.eye(2), shift]
-        return cv2.warpAffine(
-            regions[s], matrix, regions[s].shape[::-1], flags=cv2.WARP_INVERSE_MAP
-        )
+        size = self._footage.size[::-1]
+        return cv2.warpAffine(regions[s], matrix, size, flags=cv2.WARP_INVERSE_MAP)
 
 
 def _to_log(colors: np.ndarray) -> np.ndarray:

@@ -31,6 +31,8 @@ RING_PX = 3
 NUM_SAMPLES = 48
 """Number of pixels that are sampled from a patch, and from its ring."""
 
+_SAMPLE_FRACTIONS = np.random.default_rng(0).random(NUM_SAMPLES)
+
 MIN_RING_FRACTION = 0.3
 """Fraction of the ring that must be on the object, of another color, and be replaced later."""
 
@@ -132,7 +134,8 @@ def _sample(
     mask: np.ndarray, colors: np.ndarray, tolerance: np.ndarray, origin: tuple[int, int]
 ) -> _Samples:
     """Pick random pixels of a crop, whose first has the row and column `origin`."""
-    points = np.random.default_rng(0).choice(np.argwhere(mask), NUM_SAMPLES)
+    pixels = cv2.findNonZero(mask.view(np.uint8)).reshape(-1, 2)
+    points = pixels[(_SAMPLE_FRACTIONS * len(pixels)).astype(int), ::-1].astype(int)
     return _Samples(points + origin, colors[*points.T], tolerance[*points.T])
 
 
@@ -224,8 +227,9 @@ def _search(
     size = len(inside.points)
     best = 0.0
     best_y = best_x = 0
-    for dy in range(-radius, radius + 1):
-        for dx in range(-radius, radius + 1):
+    step = max(1, radius // 16)  # the margin of a patch allows for it
+    for dy in range(-radius, radius + 1, step):
+        for dx in range(-radius, radius + 1, step):
             kept = _count_matches(frame, inside, y + dy, x + dx, True, size // 4)
             if kept == 0:
                 continue

@@ -109,9 +109,8 @@ class Aligner:
         t = window.t
         frames = [*dict.fromkeys([*sources, *also])]
         start, end, weight = self._select_tracks(window, frames, subject or self.footage.get_center)
-        ends = {
-            s: xy for s, xy in zip(frames, end, strict=True) if np.sum(xy[:, 0] >= 0) >= MIN_TRACKS
-        }
+        counts = np.sum(end[..., 0] >= 0, 1)
+        ends = {frames[k]: end[k] for k in np.flatnonzero(counts >= MIN_TRACKS)}
         if not ends:
             return []
         matrices, depths = fit_cameras(start, np.array([*ends.values()]), weight)
@@ -122,15 +121,12 @@ class Aligner:
             guess = partial(project, xy=window.grid, depth=sweep.prior)
             shown = {s: self.footage.is_unmasked(s, guess(cameras[s])) for s in chosen}
             chosen = _choose_sources(t, shown, wanted)
-        gains = {
-            s: self._estimate_gain(t, s, start[::2], ends[s][::2])
-            for s in ends
-            if s in {*chosen, *also}
-        }
+        used = [s for s in ends if s in {*chosen, *also}]
+        gains = {s: self._estimate_gain(t, s, start[::2], ends[s][::2]) for s in used}
         images = [self._read_gray(s, gains.get(s, 1) / window.contrast) for s in (t, *chosen)]
         stride = 1 if is_fine and window.known.size < MAX_SWEPT_CELLS else 2
         depth = sweep.find_depth(images, [cameras[s] for s in (t, *chosen)], stride)
-        return [View(window, s, project(cameras[s], window.grid, depth), gains[s]) for s in gains]
+        return [View(window, s, project(cameras[s], window.grid, depth), gains[s]) for s in used]
 
     def by_flow(
         self, window: Window, path: Iterable[int], start: np.ndarray | None = None
@@ -158,9 +154,8 @@ class Aligner:
         for s in self.footage.list_neighbors(view.source, [1]):
             if self.find_plane(view.source, s) is not None:
                 deviation = length(self._get_deviation(view.source, s))
-                visible &= (
-                    remap_image(deviation, view.xy / FLOW_SPACING_CELLS) < MAX_FLOW_ERROR_CELLS
-                )
+                speed = remap_image(deviation, view.xy / FLOW_SPACING_CELLS)
+                visible &= speed < MAX_FLOW_ERROR_CELLS
         return replace(view, visible=visible)
 
     def _select_tracks(
@@ -182,9 +177,8 @@ class Aligner:
         for s, xy in zip(frames[::3], end[::3], strict=True):
             shift = subject(s) - center
             if np.isfinite(shift).all() and (plane := fit_plane(start, xy)) is not None:
-                if (
-                    travel := length(center + shift - transform_points(plane, center))
-                ) > MIN_TRAVEL_CELLS:
+                travel = length(center + shift - transform_points(plane, center))
+                if travel > MIN_TRAVEL_CELLS:
                     margin = FOLLOWING_TOLERANCE * travel - length(xy - start - shift)
                     votes += np.nan_to_num(np.sign(margin))
         end[:, votes > 0] = np.nan

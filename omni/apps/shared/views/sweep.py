@@ -101,7 +101,7 @@ class Sweep:
         rows, columns = prior.shape
         to_grid = np.array([[stride, 0, grid[0, 0, 0]], [0, stride, grid[0, 0, 1]], [0, 0, 1]])
         to_index = np.array([[1, 0, -0.5], [0, 1, -0.5], [0, 0, 1]])
-        costs = np.empty((rows, len(planes), columns), np.float32)
+        costs = np.empty((len(planes), rows, columns), np.float32)
         views = np.empty((len(images), rows, columns), np.float32)
         flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
         for k, plane in enumerate(planes):
@@ -110,14 +110,16 @@ class Sweep:
                 cv2.warpPerspective(image, matrix, (columns, rows), view, flags, 0, (np.nan,))
             offset = (cv2.transform(grid, plane[None]) - prior) / np.float32(step)
             offset /= np.abs(offset) + 4
-            costs[:, k] = _measure_cost(views, front * offset, along) + PRIOR_COST * np.abs(offset)
-        total = _aggregate(as_input(costs), UPRIGHT_FACTOR) + _aggregate(as_input(costs.T), 1.0).T
-        best = total.argmin(1)
-        around = (best[:, None] + [[-1], [0], [1]]).clip(0, len(planes) - 1)
-        before, at, after = np.take_along_axis(total, around, 1).swapaxes(0, 1)
+            costs[k] = _measure_cost(views, front * offset, along) + PRIOR_COST * np.abs(offset)
+        total = _aggregate(as_input(costs), UPRIGHT_FACTOR)
+        total += _aggregate(as_input(costs.mT), 1.0).mT
+        # Along the first axis, this is many times as fast as `argmin`.
+        best = ((total == total.min(0)) * np.indices(total.shape, np.uint8, True)[0]).max(0)
+        around = np.add.outer((-1, 0, 1), best)
+        before, at, after = np.take_along_axis(total, around.clip(0, len(planes) - 1), 0)
         is_next = np.r_[False, np.isclose(np.diff(planes, axis=0), (0, 0, step)).all(1), False]
         vertex = (before - after) / (2 * (before + after - 2 * at) + 1e-9)
-        depth = ((planes[best, :2] * grid).sum(-1) + planes[best, 2]) / step
+        depth = (np.vecdot(planes[best, :2], grid) + planes[best, 2]) / step
         depth = (depth + is_next[best] * is_next[best + 1] * vertex).astype(np.float32)
         for _ in range(2):
             depth = cv2.bilateralFilter(depth, 9, SMOOTHING_STEPS, 3)
@@ -163,9 +165,8 @@ def _measure_cost(views: np.ndarray, nearness: np.ndarray, along: tuple[int, int
 
     Only detail in a window `along` the parallax counts, because other lines match at any depth.
     """
-    mean, total, count = _compare_views(as_input(views.reshape(len(views), -1))).reshape(
-        3, *views.shape[1:]
-    )
+    sums = _compare_views(as_input(views.reshape(len(views), -1)))
+    mean, total, count = (values.reshape(nearness.shape) for values in sums)
     seen = np.minimum(count, 1)
     detail = np.abs(mean * cv2.blur(seen, along) - cv2.blur(mean, along))
     reward = DETAIL_REWARD * detail + FRONT_REWARD * nearness
@@ -174,29 +175,29 @@ def _measure_cost(views: np.ndarray, nearness: np.ndarray, along: tuple[int, int
 
 
 @kernel
-def _compare_views(views: np.ndarray) -> np.ndarray:
-    """Return the mean, summed deviation and count (3, N) of the numbers in views (S, N)."""
-    results = np.zeros((3, views.shape[1]), np.float32)
-    mean, total, count = results[0], results[1], results[2]
+def _compare_views(views: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the mean, summed deviation and count (N,) of the numbers in views (S, N)."""
+    mean, total, count = np.zeros_like(views[0]), np.zeros_like(views[0]), np.zeros_like(views[0])
     limit, zero = np.float32(MAX_DIFFERENCE), np.float32(0)
-    for view in views:
-        for n in range(len(view)):
-            is_known = not np.isnan(view[n])
-            mean[n] += view[n] if is_known else zero
+    for s in range(len(views)):
+        for n in range(len(mean)):
+            is_known = not np.isnan(views[s, n])
+            mean[n] += views[s, n] if is_known else zero
             count[n] += np.float32(is_known)
     for n in range(len(mean)):
         mean[n] /= max(count[n], np.float32(1))
-    for view in views:
-        for n in range(len(view)):
-            difference = abs(view[n] - mean[n])
-            total[n] += min(difference, limit) if difference >= zero else zero
-    return results
+    for s in range(len(views)):
+        for n in range(len(mean)):
+            difference = abs(views[s, n] - mean[n])
+            difference = difference if difference > zero else zero
+            total[n] += difference if difference < limit else limit  # `min` is not vectorized
+    return mean, total, count
 
 
 @kernel
 def _aggregate(costs: np.ndarray, stiffness: float) -> np.ndarray:
-    """Sum the costs (R, K, C) of the cheapest paths of depths from the first and the last row."""
-    rows, count, columns = costs.shape
+    """Sum the costs (K, R, C) of the cheapest paths of depths from the first and the last row."""
+    count, rows, columns = costs.shape
     total = np.zeros_like(costs)
     slope, edge = np.float32(stiffness * SLOPE_COST), np.float32(stiffness * EDGE_COST)
     for downward in (True, False):
@@ -209,7 +210,7 @@ def _aggregate(costs: np.ndarray, stiffness: float) -> np.ndarray:
             next_lowest[:] = np.inf
             for k in range(count):
                 same, nearer, farther = old[k], old[max(k - 1, 0)], old[min(k + 1, count - 1)]
-                own, path, result = costs[i, k], new[k], total[i, k]
+                own, path, result = costs[k, i], new[k], total[k, i]
                 for j in range(columns):
                     cheapest = min(same[j], min(nearer[j], farther[j]) + slope) - lowest[j]
                     path[j] = own[j] + min(cheapest, edge)

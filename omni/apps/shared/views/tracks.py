@@ -1,5 +1,7 @@
 """Follow points outside the masks, by the flows of a run or, without one, from their corners."""
 
+from functools import partial
+
 import cv2
 import numpy as np
 
@@ -46,9 +48,8 @@ class FlowTracks:
     def move(self, t: int, s: int, xy: np.ndarray) -> np.ndarray:
         """Move points (N, 2) from frame `t` to frame `s`, or to NaN if they are lost or masked."""
         end, confidence = self.compose(t, s, xy)
-        is_kept = (
-            (confidence > MIN_CONFIDENCE) & self._is_reliable(t, xy) & self._is_reliable(s, end)
-        )
+        is_kept = self._is_reliable(t, xy) & self._is_reliable(s, end)
+        is_kept &= confidence > MIN_CONFIDENCE
         return np.where(is_kept[:, None], end, np.nan)
 
     def compose(self, t: int, s: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -67,9 +68,8 @@ class FlowTracks:
     def _find_reliable(self, t: int) -> np.ndarray:
         """Return a uint8 mask (h, w) of the cells whose flow is that of the unmasked scene."""
         near = dilate_square(self.footage.get_masked(t), FLOW_MARGIN_CELLS)
-        return (self._region.contains(self.footage.cell_px * self.footage.grid) & ~near).view(
-            np.uint8
-        )
+        is_covered = self._region.contains(self.footage.cell_px * self.footage.grid)
+        return (is_covered & ~near).view(np.uint8)
 
 
 class CornerTracks:
@@ -107,13 +107,10 @@ class CornerTracks:
     def move(self, t: int, s: int, xy: np.ndarray) -> np.ndarray:
         """Move corners (N, 2) from frame `t` to frame `s`, or to NaN if they are lost."""
         _, own, other = np.intersect1d(self._ids[t], self._ids[s], True, return_indices=True)
-        ends = dict(
-            zip(as_complex(self._xy[t][own]).tolist(), self._xy[s][other].tolist(), strict=True)
-        )
-        lost = np.nan, np.nan
-        return np.array([ends.get(z, lost) for z in as_complex(xy).tolist()], np.float32).reshape(
-            -1, 2
-        )
+        _, rows, kept = np.intersect1d(*map(as_complex, (xy, self._xy[t][own])), False, True)
+        end = np.full_like(xy, np.nan)
+        end[rows] = self._xy[s][other[kept]]
+        return end
 
 
 def _to_gray(frame: np.ndarray) -> np.ndarray:
@@ -129,10 +126,9 @@ def _follow(
     previous: np.ndarray, image: np.ndarray, xy: np.ndarray, free: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Track (N, 2) corners to the next image, and return which (N,) remain on its `free` pixels."""
-    moved, found, _ = cv2.calcOpticalFlowPyrLK(previous, image, xy, xy.copy(), winSize=(15, 15))
-    back, returned, _ = cv2.calcOpticalFlowPyrLK(
-        image, previous, moved, xy.copy(), winSize=(15, 15)
-    )
+    track = partial(cv2.calcOpticalFlowPyrLK, winSize=(15, 15))
+    moved, found, _ = track(previous, image, xy, xy.copy())
+    back, returned, _ = track(image, previous, moved, xy.copy())
     pixels = np.rint(np.nan_to_num(moved)).clip(0, np.subtract(image.shape[::-1], 1)).astype(int)
     is_alive = np.all([found[:, 0], returned[:, 0], free[pixels[:, 1], pixels[:, 0]]], 0)
     return moved, is_alive & (length(back - xy) < MAX_CYCLE_ERROR_PX) & (length(moved - pixels) < 1)

@@ -60,10 +60,9 @@ class Window:
     @cached_property
     def pixel_box(self) -> tuple[slice, slice]:
         """Row and column slices of the pixels."""
-        (left, top), (right, bottom) = self.footage.cell_px * self.grid[(0, -1), (0, -1)].astype(
-            int
-        )
-        return np.s_[top : bottom + self.footage.cell_px, left : right + self.footage.cell_px]
+        corners = self.grid[(0, -1), (0, -1)].astype(int) + [[0], [1]]
+        (left, top), (right, bottom) = self.footage.cell_px * corners
+        return np.s_[top:bottom, left:right]
 
     @cached_property
     def pixel_grid(self) -> np.ndarray:
@@ -112,20 +111,16 @@ class View:
     @cached_property
     def sampled(self) -> np.ndarray:
         """Colors (R, C, 3) of the cells with the `gain`, but without the `shading`."""
-        footage = self.window.footage
-        cells = (
-            footage.get_colors(self.source) if self.clean is None else footage.to_cells(self.clean)
-        )
+        footage, clean = self.window.footage, self.clean
+        cells = footage.get_colors(self.source) if clean is None else footage.to_cells(clean)
         return cv2.transform(remap_image(cells, self.xy), np.diag(self.gain))
 
     @cached_property
     def shading(self) -> np.ndarray:
         """Smooth factors (R, C, 3) for the differences in light that the `gain` leaves."""
-        window = self.window
-        compared = self.valid & window.known
-        return estimate_shading(
-            self.sampled, window.colors, compared, window.contrast, window.light_cells
-        )
+        own = self.window
+        compared = self.valid & own.known
+        return estimate_shading(self.sampled, own.colors, compared, own.contrast, own.light_cells)
 
     @cached_property
     def colors(self) -> np.ndarray:
@@ -155,15 +150,15 @@ class View:
         motion = window.footage.cell_px * (self.xy - window.grid)
         # Motion that is interpolated between two surfaces would point at neither.
         change = length(cv2.morphologyEx(motion, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)))
-        motion = cv2.copyTo(
-            window.to_pixels(motion, cv2.INTER_NEAREST),
-            window.to_pixels(change > 2 * window.footage.cell_px).view(np.uint8),
-            window.to_pixels(motion).copy(),
-        )
+        xy = window.to_pixels(motion).copy()
+        if (is_edge := change > 2 * window.footage.cell_px).any():
+            nearest = window.to_pixels(motion, cv2.INTER_NEAREST)
+            cv2.copyTo(nearest, window.to_pixels(is_edge).view(np.uint8), xy)
         frame = window.footage.frames[self.source] if self.clean is None else self.clean
-        frame = frame.astype(np.float32) if frame.dtype == np.float16 else frame
-        image = remap_image(frame, window.pixel_grid + motion, None, interpolation)
-        if image.dtype.kind == "f":
+        if frame.dtype != np.uint8 or interpolation == cv2.INTER_CUBIC:  # which is then faster
+            frame = frame.astype(np.float32)
+        image = remap_image(frame, xy + window.pixel_grid, None, interpolation)
+        if window.footage.frames[0].dtype.kind == "f":
             image[~np.isfinite(image)] = 0
         return image * window.to_pixels(cv2.transform(self.shading, np.diag(self.gain)))
 
