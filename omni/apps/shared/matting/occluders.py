@@ -31,8 +31,6 @@ RING_PX = 3
 NUM_SAMPLES = 48
 """Number of pixels that are sampled from a patch, and from its ring."""
 
-_SAMPLE_FRACTIONS = np.random.default_rng(0).random(NUM_SAMPLES)
-
 MIN_RING_FRACTION = 0.3
 """Fraction of the ring that must be on the object, of another color, and be replaced later."""
 
@@ -133,9 +131,10 @@ class _Samples(NamedTuple):
 def _sample(
     mask: np.ndarray, colors: np.ndarray, tolerance: np.ndarray, origin: tuple[int, int]
 ) -> _Samples:
-    """Pick random pixels of a crop, whose first has the row and column `origin`."""
+    """Pick scattered pixels of a crop, whose first has the row and column `origin`."""
     pixels = cv2.findNonZero(mask.view(np.uint8)).reshape(-1, 2)
-    points = pixels[(_SAMPLE_FRACTIONS * len(pixels)).astype(int), ::-1].astype(int)
+    fractions = np.arange(1, NUM_SAMPLES + 1) * 0.618034 % 1  # the golden ratio spreads any prefix
+    points = pixels[(fractions * len(pixels)).astype(int), ::-1].astype(int)
     return _Samples(points + origin, colors[*points.T], tolerance[*points.T])
 
 
@@ -208,7 +207,7 @@ def _count_matches(
         for c in range(3):
             is_alike &= abs(frame[i, j, c] - colors[n, c]) < tolerance[n]
         misses += is_alike != alike
-        # The samples are in random order, so many misses among the first are enough.
+        # The samples are scattered, so many misses among the first are enough.
         if misses > min(max_misses, 3 + 1.3 * n * max_misses / len(points)):
             return 0
     return len(points) - misses
