@@ -158,10 +158,6 @@ class _Spool:
         self._shape = (*size, channels)
         self._index: dict[tuple[int, int], tuple[int, tuple[slice, slice]]] = {}
 
-    def __contains__(self, key: tuple[int, int]) -> bool:
-        """Test whether the image of a label and a frame index was stored."""
-        return key in self._index
-
     def add(self, label: int, t: int, image: np.ndarray) -> None:
         """Store an image."""
         box = find_bounding_box(image[..., -1] > 0)
@@ -228,7 +224,7 @@ def _split_frames(
     opaque = np.ones(source.size, bool)
     for t, (frame, clean) in enumerate(zip(frames, inpainted, strict=True)):
         shadow = shadows[t] if t in shadows else np.zeros(source.size, np.uint8)
-        shares = {k: mattes.read(k, t)[..., 0] for k in order if (k, t) in mattes}
+        shares = {k: share for k in order if (share := mattes.read(k, t)[..., 0]).any()}
         shown, restored = restore_background(frame[..., :3], clean.image, shares, shadow)
         # The colors of a layer are only valid in the color space in which they were solved.
         original = output.to_output_colors(np.dstack([shown, frame[..., 3:]]))

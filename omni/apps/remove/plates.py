@@ -52,6 +52,7 @@ def read_plates(path: Path, source: VideoSource) -> dict[int, np.ndarray]:
 def prepare_plates(images: Mapping[int, np.ndarray], source: VideoSource) -> dict[int, np.ndarray]:
     """Convert RGB or RGBA images by frame index to the plates (H, W, 4) of `Inpainter`."""
     check_frames(list(images), len(source))
+    like = next(source.native_frames())
     plates = {}
     for t, image in images.items():
         name = f"the clean plate of frame {source.timeline.numbers[t]:g}"
@@ -59,6 +60,6 @@ def prepare_plates(images: Mapping[int, np.ndarray], source: VideoSource) -> dic
         if image.shape[2] == 4 and not image[..., 3].any():
             raise OmniError(f"{name} is transparent all over: paint on it, or leave it out")
         alpha = image[..., 3:] / white_level(image.dtype) if image.shape[2] == 4 else 1
-        colors = source.to_native(image[..., :3], next(source.native_frames()))
+        colors = source.to_native(image[..., :3], like)
         plates[t] = np.dstack([colors, alpha * np.ones((*source.size, 1))]).astype(np.float32)
     return plates

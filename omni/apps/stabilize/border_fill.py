@@ -9,7 +9,6 @@ taken whole from one of them instead.
 Shapes: H x W pixels of the output, M square tiles of P pixels each.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from heapq import merge
 
@@ -25,15 +24,11 @@ from omni.apps.stabilize.transforms import Transforms, sample_image
 from omni.geometry.coords import inside, pixel_centers, remap_image
 from omni.geometry.labels import dilate_square, erode_square, label_components
 from omni.io.images.levels import saturate_cast
-from omni.runtime.threads import locked_cache
 
 __all__ = ["BorderFiller", "StabilizedFrame"]
 
 DENSE_GAP_FRAMES = 32
 """Distance in time up to which every frame is a source. Each doubling of it halves the rate."""
-
-CACHED_SOURCES = 320
-"""Number of frames whose static pixels are kept. It covers the sources of a frame's borders."""
 
 TILE_CELLS = 8
 """Side of the tiles in which a source is sampled or skipped. A frame has about 256 cells."""
@@ -94,7 +89,6 @@ class BorderFiller:
         self._transforms = transforms
         self._aligner = aligner
         self._side = min(frames[0].shape[:2])
-        self._get_clearance = locked_cache(self._measure_clearance, CACHED_SOURCES)
 
     def render(self, t: int) -> StabilizedFrame:
         """Render the frame with index `t`."""
@@ -107,7 +101,7 @@ class BorderFiller:
         own = inside(source_xy, frame.shape[:2]) & facing
         copied, guessed = np.zeros((2, *size), bool)
         if self._aligner is not None and not own.all():
-            border = _Border(self._aligner, t, source_xy, facing, self._get_clearance)
+            border = _Border(self._aligner, t, source_xy, facing)
             copied, covered = border.copy_background(self._list_sources(t), image, ~own)
             frozen = border.copy_structures(image, covered * ~copied, ~own)
             copied &= ~frozen
@@ -139,12 +133,6 @@ class BorderFiller:
         chosen[[0, reference, -1]] = True
         return shot[chosen & (shot < t)][::-1].tolist(), shot[chosen & (shot > t)].tolist()
 
-    def _measure_clearance(self, t: int) -> np.ndarray:
-        """Return the uint8 distance of each cell of a frame from the nearest that moves."""
-        assert self._aligner is not None
-        moving = self._aligner.footage.get_masked(t)
-        return measure_distance(moving, exact=False).clip(max=255).astype(np.uint8)
-
 
 class _Border:
     """The pixels of one output frame, which are at `source_xy` (H, W, 2) in or around frame `t`.
@@ -152,18 +140,10 @@ class _Border:
     Those that are not `facing` (H, W) are behind its camera.
     """
 
-    def __init__(
-        self,
-        aligner: Aligner,
-        t: int,
-        source_xy: np.ndarray,
-        facing: np.ndarray,
-        get_clearance: Callable[[int], np.ndarray],
-    ):
+    def __init__(self, aligner: Aligner, t: int, source_xy: np.ndarray, facing: np.ndarray):
         self._aligner = aligner
         self._footage = footage = aligner.footage
         self._t = t
-        self._get_clearance = get_clearance
         self._tiles = _Tiles(facing.shape, TILE_CELLS * footage.cell_px)
         self._positions = self._tiles.split(source_xy / footage.cell_px)
         self._facing = self._tiles.split(facing)
@@ -246,8 +226,9 @@ class _Border:
 
     def sample_clearance(self, s: int, xy: np.ndarray) -> np.ndarray:
         """Return the distance in pixels from positions (A, B, 2) to what moves in frame `s`."""
-        cells = remap_image(self._get_clearance(s).astype(np.float32), xy / self._footage.cell_px)
-        return self._footage.cell_px * np.maximum(cells - 1, 0)
+        footage = self._footage
+        cells = remap_image(footage.get_clearance(s).astype(np.float32), xy / footage.cell_px)
+        return footage.cell_px * np.maximum(cells - 1, 0)
 
     def _locate(self, view: View, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the pixels (M, P, 2) of some tiles in a source, and their margins (M, P)."""

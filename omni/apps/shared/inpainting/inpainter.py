@@ -61,10 +61,13 @@ class InpaintedFrame:
     Attributes:
         image: (H, W, 3) result in the dtype of the input, unchanged outside the dilated mask.
         unseen: (H, W) bool mask of the pixels that no frame reveals. Their texture is synthesized.
+        by_flow: (H, W) bool mask of the pixels that were found by optical flow, because they do
+            not move like a static scene.
     """
 
     image: np.ndarray
     unseen: np.ndarray
+    by_flow: np.ndarray
 
 
 class Inpainter:
@@ -106,12 +109,12 @@ class Inpainter:
         footage = self._footage
         frame = footage.frames[t]
         mask = footage.masks(t) > 0
-        result = InpaintedFrame(np.array(frame), np.zeros(mask.shape, bool))
+        result = InpaintedFrame(np.array(frame), *np.zeros((2, *mask.shape), bool))
         dilated = dilate(mask, footage.margin_px)
         for hole in self._find_holes(t):
             mosaic, unseen = self._collect_candidates(hole)
             box = hole.pixel_box
-            fill, rendered = mosaic.render()
+            fill, rendered, by_flow = mosaic.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
             fill = np.where(rendered[..., None], fill, original)
@@ -128,6 +131,7 @@ class Inpainter:
             fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
             result.image[box][region] = saturate_cast(fill[region], frame.dtype)
             result.unseen[box] |= region & hole.to_pixels(unseen)
+            result.by_flow[box] |= region & by_flow & ~result.unseen[box]
         return result
 
     def _synthesize(
@@ -254,10 +258,7 @@ def find_extra_sources(
     Aligning every pair of frames would take quadratic time. Evenly spaced frames serve a moving
     camera; the frames whose masks have moved off the pixels serve a static one.
 
-    Args:
-        masks: T masks (H, W) bool.
-        missing: (H, W) bool, the pixels to fill.
-        tried: Indices of the frames to exclude.
+    Of the T bool `masks` (H, W), none that is `tried` is chosen to show the `missing` pixels.
     """
     rows, columns = np.argwhere(missing)[:: 1 + int(missing.sum()) // NUM_PROBE_PIXELS].T
     free = np.array([~mask[rows, columns] for mask in masks])

@@ -18,7 +18,7 @@ import numpy as np
 
 from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
-from omni.apps.shared.regions import drop_slivers, list_labels, measure_distance
+from omni.apps.shared.regions import drop_slivers, list_labels
 from omni.apps.shared.views.footage import CACHED_FRAMES, Footage
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import View, Window
@@ -104,15 +104,12 @@ class KnownObjects:
     """
 
     def __init__(self, flow: FlowTracks, read_labels: Callable[[int], np.ndarray]):
-        self._footage = footage = flow.footage
+        self._footage = flow.footage
         self._graph = flow.graph
         self._get_labels = read_labels
         self._get_present = cache(lambda t: list_labels(read_labels(t)))
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
-        self._get_clearance = lru_cache(CACHED_FRAMES)(
-            lambda t: measure_distance(footage.get_masked(t), exact=False)
-        )
         self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
         self._get_motion = ObjectMotions(flow, read_labels).get
 
@@ -133,7 +130,7 @@ class KnownObjects:
             wrong = remap_image(labels, view.xy, 0, cv2.INTER_NEAREST) != label
             if not inpainted and (motion := self._get_motion(label, s, hole.t)) is not None:
                 xy = cv2.transform(hole.grid, np.linalg.inv(motion.matrix)[:2])
-                clearance = remap_image(self._get_clearance(s), xy)
+                clearance = remap_image(self._footage.get_clearance(s), xy)
                 slipped = clearance <= motion.deviation - TOLERANCE_CELLS
                 slipped |= length(xy - view.xy) > motion.deviation
                 wrong |= slipped & (revealed < CARRIED_REVEALED_FRACTION)

@@ -114,21 +114,23 @@ class Mosaic:
         self._candidates.append(_Candidate(view, error, is_painted))
         return offered
 
-    def render(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return the float32 image of the hole's box, and the mask of its pixels with a value."""
+    def render(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """Return the hole's box in float32, its pixels with a value, and those mostly from flow."""
         hole = self.hole
+        by_flow = np.zeros_like(self.error)
         total = np.zeros(hole.pixel_grid.shape[:2], np.float32)
         image = np.zeros((*total.shape, 3), np.float32)
         offered = np.zeros_like(hole.cells)
         for (view, error, _), weight in zip(self._candidates, self._weigh(), strict=True):
             if weight[hole.cells].any():
+                by_flow += (not view.is_static) * weight
                 offered |= weight > 0
                 weight = cv2.GaussianBlur(weight, (0, 0), CROSS_FADE_CELLS)
                 weight = hole.to_pixels(weight) * hole.to_pixels(np.isfinite(error))
                 cv2.accumulateProduct(view.render(), cv2.merge([weight] * 3), image)
                 total += weight
         rendered = hole.to_pixels(offered) & (total > 1e-9)
-        return image / np.maximum(total, 1e-9)[..., None], rendered
+        return image / np.maximum(total, 1e-9)[..., None], rendered, hole.to_pixels(by_flow > 0.5)
 
     def _weigh(self) -> np.ndarray:
         """Return weights (K, R, C) that add up to 1 in the cells that have a candidate."""

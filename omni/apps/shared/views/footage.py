@@ -6,7 +6,7 @@ from functools import cache, lru_cache
 import cv2
 import numpy as np
 
-from omni.apps.shared.regions import DETAIL_SIDE_PX, find_center
+from omni.apps.shared.regions import DETAIL_SIDE_PX, find_center, measure_distance
 from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate
 
@@ -30,6 +30,7 @@ class Footage:
         size: Number of cells (h, w).
         grid: (h, w, 2) centers of the cells.
         get_colors: Function that returns the mean colors (h, w, 3) of a frame's cells.
+        get_clearance: Function that returns the uint8 distances (h, w) from a frame's masks.
         get_center: Function that returns the center (2,) of a frame's masks, or NaN.
     """
 
@@ -50,6 +51,7 @@ class Footage:
         self.size = -(-height // self.cell_px), -(-width // self.cell_px)
         self.grid = pixel_centers(self.size)
         self.get_colors = lru_cache(CACHED_FRAMES)(lambda t: self.to_cells(frames[t]))
+        self.get_clearance = lru_cache(3 * CACHED_FRAMES)(self._measure_clearance)
         self.get_center = cache(lambda t: find_center(self.get_masked(t)))
         self._get_masked_bits = cache(
             lambda t: np.packbits(self.to_cells(dilate(masks(t), self.margin_px)) > 0, axis=1)
@@ -58,6 +60,9 @@ class Footage:
     def get_masked(self, t: int) -> np.ndarray:
         """Mark the cells (h, w) that the dilated mask of frame `t` touches."""
         return np.unpackbits(self._get_masked_bits(t), axis=1, count=self.size[1]).view(bool)
+
+    def _measure_clearance(self, t: int) -> np.ndarray:
+        return measure_distance(self.get_masked(t), exact=False).clip(max=255).astype(np.uint8)
 
     def to_cells(self, image: np.ndarray) -> np.ndarray:
         """Average an image (H, W, ...) to finite float32 cells (h, w, ...)."""

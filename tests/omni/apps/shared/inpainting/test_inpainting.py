@@ -83,7 +83,7 @@ def test_a_full_temporary_folder_is_reported(plate_run, monkeypatch):
 def test_a_static_background_needs_neither_a_fit_nor_flow(plate_run, truth):
     mask = make_masks([3], np.s_[68:84, 20:40])[3]
     (result,) = inpaint_frames(plate_run.without_fit(), {3: mask}, frames=[3])
-    assert measure_error(result.image, truth[3], mask) < 1
+    assert measure_error(result.image, truth[3], mask) < 1 and not result.by_flow.any()
 
 
 def test_frames_that_are_mostly_synthesized_are_reported(plate_run, caplog):

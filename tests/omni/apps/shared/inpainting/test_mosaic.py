@@ -27,7 +27,7 @@ def test_candidates_fade_into_each_other_without_showing_the_masked_object():
     mosaic = Mosaic(hole)
     for source, visible in ((0, hole.grid[..., 0] < 30), (2, hole.grid[..., 0] > 27)):
         mosaic.add(View(hole, source, hole.grid, visible=visible))
-    image, rendered = mosaic.render()
+    image, rendered, _ = mosaic.render()
     assert rendered[hole.cells].all()
     assert image[25, [20, 40], 0].round().tolist() == [60, 140]
     assert np.diff(image[25, 20:40, 0]).max() < 50
