@@ -20,6 +20,7 @@ from omni.apps.shared.regions import keep_connected, measure_distance
 from omni.apps.shared.views.aligner import Aligner
 from omni.apps.shared.views.footage import Images
 from omni.apps.shared.views.view import View, Window
+from omni.apps.stabilize.static_pixels import UNLABELED
 from omni.apps.stabilize.transforms import Transforms, sample_image
 from omni.geometry.coords import inside, pixel_centers, remap_image
 from omni.geometry.labels import dilate_square, erode_square, label_components
@@ -56,6 +57,9 @@ MIN_LINGERING_FRAMES = 8
 
 MIN_HIDDEN_FRACTION = 0.4
 """Or else, the fraction of its place that none reveals. What only passes would be shown twice."""
+
+MIN_UNLABELED_FRACTION = 0.75
+"""Or else, the fraction of the area that no labeled object hides, so that scenery must."""
 
 
 @dataclass(frozen=True)
@@ -211,7 +215,10 @@ class _Border:
             everywhere = np.arange(len(view.xy))
             xy, margin, cover = map(self._tiles.join, self._find_cover(view, everywhere))
             structure = keep_connected(cover, area, min_fraction=MIN_HIDDEN_FRACTION)
-            structure |= area & (hiding[area].mean() >= MIN_LINGERING_FRAMES)
+            marks = self._footage.masks(view.source).view(np.uint8)
+            marks = remap_image(marks, xy, 0, cv2.INTER_NEAREST)
+            is_scenery = np.mean(marks[area] == UNLABELED) > MIN_UNLABELED_FRACTION
+            structure |= area & (is_scenery or hiding[area].mean() >= MIN_LINGERING_FRAMES)
             distance = measure_distance(structure & ~frozen, exact=False)
             opacity = (np.minimum(self._feather - distance, margin) / self._feather).clip(0, 1)
             opacity = np.where(hidden, opacity > 0, opacity) * border

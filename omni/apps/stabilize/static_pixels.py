@@ -20,7 +20,10 @@ from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.geometry.labels import dilate, dilate_square, erode_square, resize_nearest
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["MotionDetector", "find_near_scenery"]
+__all__ = ["UNLABELED", "MotionDetector", "find_near_scenery"]
+
+UNLABELED = 2
+"""Mark of what seems to move, but is none of the objects, such as a tree near the camera."""
 
 MAX_STATIC_SPEED_PX = 0.5
 """Residual speed, in processing pixels per frame, below which a pixel counts as static."""
@@ -68,7 +71,7 @@ class MotionDetector:
         self._aligner = Aligner(FlowTracks(self._footage, flow_graph), camera @ to_original)
 
     def find_moving(self, t: int) -> np.ndarray:
-        """Return the (H, W) bool mask of the video's pixels that show a moving object or shadow."""
+        """Return uint8 marks (H, W) that are 1 or `UNLABELED` on moving objects and shadows."""
         store = self._store
         window = Window(self._footage, t)
         views = self._aligner.by_plane(window, self._footage.list_neighbors(t, VIEW_GAPS))
@@ -86,7 +89,8 @@ class MotionDetector:
         if store.objects is not None and store.masks is None:  # all large movers are labeled
             apart = measure_distance(objects, exact=False) > SHADOW_RADIUS * np.sqrt(objects.sum())
             moving &= ~find_near_scenery(t, self._graph, moving & apart, ~moving)
-        return store.region.paste(resize_nearest(moving, store.region.extent) > 0)
+            moving = moving * np.where(objects, 1, UNLABELED)
+        return store.region.paste(resize_nearest(moving, store.region.extent))
 
     def find_objects(self, t: int) -> np.ndarray:
         """Mark the labeled objects (h, w) of a frame, except those that are seen to stay in place.

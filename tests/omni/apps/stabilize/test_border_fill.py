@@ -9,7 +9,7 @@ import pytest
 from camera_motion import from_matrices, from_shifts, make_filler
 
 from omni.apps.stabilize.border_fill import BorderFiller
-from omni.apps.stabilize.static_pixels import MotionDetector, find_near_scenery
+from omni.apps.stabilize.static_pixels import UNLABELED, MotionDetector, find_near_scenery
 from omni.errors import OmniError
 from omni.geometry.region import Region
 
@@ -113,6 +113,14 @@ def test_what_only_a_passing_object_covers_is_guessed_from_the_background():
     result = make_filler(frames, PAN, frames[..., 0] > 90).render(9)
     assert np.abs(result.image[:, :70] - 90.0).max() < 2
     assert result.guessed[30:50, :8].all() and result.guessed.sum() < 24 * 10
+
+
+def test_scenery_that_only_seems_to_move_is_copied_instead():
+    frames = np.full((10, *SIZE, 3), 90, np.uint8)
+    frames[0, 30:50, :40] = 255
+    marks = (frames[..., 0] > 90) * np.uint8(UNLABELED)
+    result = make_filler(frames, PAN, marks).render(9)
+    assert (result.image[30:50, :8] == 255).all() and result.guessed[30:50, :8].all()
 
 
 def test_a_slow_car_that_hides_its_background_in_all_frames_is_taken_whole_from_one():
