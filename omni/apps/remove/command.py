@@ -85,7 +85,6 @@ def inpaint(
 
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
-        from omni.apps.remove.feathering import feather_fills
         from omni.apps.remove.loose_parts import add_loose_parts
         from omni.apps.remove.plates import read_plates
         from omni.apps.shared.inpainting.removal import Removal
@@ -114,13 +113,9 @@ def inpaint(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
     grown = grow_masks(object_masks, outline.grow)
-    removal = Removal(opened, grow_masks(grown, outline.feather), others, plates)
+    removal = Removal(opened, grown, others, plates, outline.feather)
     results = removal.render(indices)
-    if outline.feather:
-        results = feather_fills(results, source, indices, grown, outline.feather)
-    frames = (
-        np.dstack([result.image, ~result.unseen]) if holes else result.image for result in results
-    )
+    frames = (np.dstack([own.image, ~own.unseen]) if holes else own.image for own in results)
     with progress_bar("inpainting", len(indices), unit="frames") as bar:
         plan_output().write(with_progress(frames, bar.update))
     print_unseen(out, removal.unseen_fraction)

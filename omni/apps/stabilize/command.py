@@ -131,8 +131,10 @@ def stabilize(
         amounts = dict.fromkeys(f"{zoom:.2f}" for zoom in (zooms.min(), zooms.max()))
         notes.append(f"zoomed in {' to '.join(amounts)} times")
     if expand:
-        transforms = transforms.expand(source.size)
-        notes.append("the canvas has {1} x {0} pixels".format(*transforms.canvas or source.size))
+        whole, transforms = transforms, transforms.expand(source.size)
+        x, y = (transforms.views @ np.linalg.inv(whole.views))[0, :2, 2]
+        height, width = transforms.canvas or source.size
+        notes.append(f"the canvas has {width} x {height} pixels, offset by ({x:.0f}, {y:.0f})")
 
     shares = task.BorderShares()
     if is_table:

@@ -56,6 +56,7 @@ class ShadowRules:
         min_contact_fraction: Fraction of its frames in which an attached shadow touches the object.
         detached_radius: Largest distance of a detached shadow from its object.
         min_detached_fraction: Fraction of the object's frames in which it is that near.
+        min_lasting_fraction: Fraction of a shadow that the previous frame has too, on average.
         penumbra_darkening: Drop in log brightness that a shadow exceeds everywhere.
         umbra_darkening: Drop in log brightness that a shadow exceeds in its core.
         hard_darkening: Drop from which its brightness alone tells it from the lit surface.
@@ -76,13 +77,14 @@ class ShadowRules:
     min_contact_fraction: float = 0.25
     detached_radius: float = 1.5
     min_detached_fraction: float = 0.6
+    min_lasting_fraction: float = 0.5
     penumbra_darkening: float = 0.06
     umbra_darkening: float = 0.2
     hard_darkening: float = 0.4
     max_tint: float = 0.5
     min_vote_fraction: float = 0.35
     min_seen_fraction: float = 0.1
-    min_core_fraction: float = 0.008
+    min_core_fraction: float = 0.003
     max_gap_cells: int = 8
     margin_cells: int = 2
     fade_radius: float = 0.1
@@ -192,17 +194,21 @@ class ShadowDetector:
         """Select the levels of the object's shadow among the candidates of all frames.
 
         Regions that overlap in adjacent frames form a group. A group is a shadow if it often
-        touches the object, or accompanies it through the shot; passing traffic does neither.
+        touches the object, or accompanies it through the shot; passing traffic does neither. It
+        must also move along, unlike scenery that is misaligned.
         """
         rules = self.rules
         shots = self._footage.shots
         groups: DisjointSet = DisjointSet()
         regions = {}
         distances = {}
+        areas = {}
         for t in sorted(candidates):
             grown = dilate(candidates[t], rules.margin_cells).view(np.uint8)
             count, regions[t] = cv2.connectedComponents(grown, ltype=cv2.CV_16U)
             previous = self._carry(regions, t - 1, t)
+            umbra = candidates[t] > 1
+            lasting = umbra & dilate(self._carry(candidates, t - 1, t) > 1, rules.margin_cells)
             to_object = measure_distance(self._masks[t], exact=False)
             to_any = measure_distance(self._footage.get_masked(t), exact=False)
             for k in range(1, count):
@@ -210,6 +216,7 @@ class ShadowDetector:
                 distance = to_object[region].min()
                 is_nearest = distance <= to_any[region].min() + 2 * rules.margin_cells
                 distances[t, k] = distance / self._sizes[t] if is_nearest else np.inf
+                areas[t, k] = lasting[region].sum(), umbra[region].sum()
                 groups.add((t, k))
                 for other in set(previous[region].tolist()) - {0}:
                     groups.merge((t, k), (t - 1, other))
@@ -219,8 +226,10 @@ class ShadowDetector:
             near = len({t for t, k in group if distances[t, k] <= rules.detached_radius})
             duration = len({t for t, _ in group})
             visible = np.count_nonzero(shots[list(candidates)] == shots[min(group)[0]])
-            is_attached = duration > 1 and touching >= rules.min_contact_fraction * duration
-            if is_attached or near >= rules.min_detached_fraction * visible:
+            kept, total = np.sum([areas[key] for key in group], 0)
+            is_attached = touching >= rules.min_contact_fraction * duration
+            is_near = is_attached or near >= rules.min_detached_fraction * visible
+            if is_near and kept > rules.min_lasting_fraction * total:
                 for t, k in group:
                     np.copyto(shadows[t], candidates[t], where=regions[t] == k)
         return shadows
@@ -243,8 +252,8 @@ class ShadowDetector:
         level = np.where(shadows[t] > 2, shadows[t], carried.max(0))
         is_dark = gray < spread(level.astype(np.float32), (shadows[t] > 2) + 1e-6 * (level > 2))
         near = measure_distance(level > 2, exact=False) < rules.contact_radius * self._sizes[t]
-        dark = drop_slivers(is_dark & ~self._footage.get_masked(t), 1)
-        shadow |= keep_connected(dark & near, dilate(shadow, 1))
+        dark = is_dark & ~self._footage.get_masked(t)
+        shadow |= keep_connected(dark & near, dilate(shadow, 1) | (carried[1:3] > 2).any(0))
         radius = rules.max_gap_cells / 2
         closed = close_gaps(shadow | self._masks[t], radius) & dilate(shadow, radius)
         # A wide penumbra fades out beyond what can be measured.
@@ -252,7 +261,7 @@ class ShadowDetector:
         fading = measure_distance(soft, exact=False) < radius + rules.fade_radius * self._sizes[t]
         shadow = dilate(closed, rules.margin_cells) | fading
         rim = dilate(shadow, 1) & ~shadow & ~self._footage.get_masked(t)
-        return shadow, float(dark[rim].sum() / max(1, rim.sum()))
+        return shadow, float(drop_slivers(dark, 1)[rim].sum() / max(1, rim.sum()))
 
     def _carry(self, regions: Mapping[int, np.ndarray], s: int, t: int) -> np.ndarray:
         """Move the levels or labels (h, w) of frame `s` to frame `t` along with the object."""

@@ -23,7 +23,7 @@ MIN_RESIDUAL = 0.01
 NUM_ITERATIONS = 3
 """Number of reweighting steps."""
 
-BLACK_FRACTION = 0.2
+BLACK = 0.2
 """Fraction of the contrast that is added to colors, which limits the noise in their ratios."""
 
 MAX_SHADING = 0.3
@@ -53,17 +53,22 @@ def estimate_gain(source: np.ndarray, target: np.ndarray) -> np.ndarray:
 
 
 def estimate_shading(
-    source: np.ndarray, target: np.ndarray, compared: np.ndarray, contrast: float, extent: int
+    source: np.ndarray, target: np.ndarray, compared: np.ndarray, radii: np.ndarray, extent: int
 ) -> np.ndarray:
-    """Return the smooth factors (R, C, 3) that turn an image into an aligned one.
+    """Return the smooth factors (R, C, 3) between aligned images, relative to the contrast.
 
     They vary over `extent` cells, and are interpolated from those that are `compared` (R, C).
+    Vignetting follows `radii` (R, C), the change of `Footage.radii` between the images.
     """
     step = min(extent // 4, *compared.shape)
     coarse = np.s_[step // 2 :: step, step // 2 :: step]
-    black = BLACK_FRACTION * contrast
-    ratio = np.log((target[coarse].clip(0) + black) / (source[coarse].clip(0) + black))
+    ratio = np.log((target[coarse].clip(0) + BLACK) / (source[coarse].clip(0) + BLACK))
+    compared, radii, falloff = compared[coarse], radii[coarse], 0
+    for _ in range(NUM_ITERATIONS):
+        weight = compared * radii * geman_mcclure(ratio[..., 1] - falloff, MAX_SHADING)
+        falloff = radii * (np.vdot(weight, ratio[..., 1]) / (np.vdot(weight, radii) + 1))
+    ratio -= falloff[..., None]
     trust = geman_mcclure(np.maximum.reduce(cv2.split(np.abs(ratio))), MAX_SHADING)
     # An outlier must not count even where it is alone, as a post that crosses a hole is.
-    ratio = spread(ratio * np.minimum(4 * trust, 1)[..., None], compared[coarse] * trust, 2)
-    return cv2.resize(np.exp(ratio), compared.shape[::-1])
+    ratio = spread(ratio * np.minimum(4 * trust, 1)[..., None], compared * trust, 2)
+    return cv2.resize(np.exp(ratio + falloff[..., None]), source.shape[1::-1])

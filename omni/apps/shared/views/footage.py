@@ -7,7 +7,7 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.regions import DETAIL_SIDE_PX, find_center, measure_distance
-from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
+from omni.geometry.coords import length, pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate
 
 __all__ = ["CACHED_FRAMES", "Footage", "Images"]
@@ -29,6 +29,7 @@ class Footage:
         margin_px: Radius by which the masks are dilated. The default covers soft edges.
         size: Number of cells (h, w).
         grid: (h, w, 2) centers of the cells.
+        radii: (h, w) their squared distances from the frame's center, up to 1.
         get_colors: Function that returns the mean colors (h, w, 3) of a frame's cells.
         get_clearance: Function that returns the uint8 distances (h, w) from a frame's masks.
         get_center: Function that returns the center (2,) of a frame's masks, or NaN.
@@ -50,6 +51,7 @@ class Footage:
         self.margin_px = usual if margin_px is None else margin_px
         self.size = -(-height // self.cell_px), -(-width // self.cell_px)
         self.grid = pixel_centers(self.size)
+        self.radii = (radius := length(self.grid - self.grid.mean((0, 1)))) ** 2 / radius.max() ** 2
         self.get_colors = lru_cache(CACHED_FRAMES)(lambda t: self.to_cells(frames[t]))
         self.get_clearance = lru_cache(3 * CACHED_FRAMES)(self._measure_clearance)
         self.get_center = cache(lambda t: find_center(self.get_masked(t)))

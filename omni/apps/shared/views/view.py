@@ -119,8 +119,9 @@ class View:
     def shading(self) -> np.ndarray:
         """Smooth factors (R, C, 3) for the differences in light that the `gain` leaves."""
         own = self.window
-        compared = self.valid & own.known
-        return estimate_shading(self.sampled, own.colors, compared, own.contrast, own.light_cells)
+        radii = remap_image(own.footage.radii, self.xy) - own.footage.radii[own.box]
+        source, target = self.sampled / own.contrast, own.colors / own.contrast
+        return estimate_shading(source, target, self.valid & own.known, radii, own.light_cells)
 
     @cached_property
     def colors(self) -> np.ndarray:

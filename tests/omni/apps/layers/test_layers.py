@@ -163,7 +163,7 @@ def test_a_detached_shadow_is_kept_and_a_passing_dark_region_is_not(run):
     detached[:, 46:] = SHADOWS[:, 46:]
     passing[:5, 10:20, 54:70] = True
     aligner = Aligner(make_flow(FRAMES, masks, run.scene.flow_graph))
-    candidates = dict(enumerate((detached | passing).view(np.uint8)))
+    candidates = dict(enumerate(np.uint8(2) * (detached | passing)))
     linked = ShadowDetector(aligner, dict(enumerate(masks))).link_candidates(candidates)
     found = np.array(list(linked.values()))
     assert found[detached].all() and not found[passing].any()

@@ -54,6 +54,17 @@ def test_two_plates_fade_into_each_other_and_a_layer_fills_only_its_paint(plate_
     assert results[3].unseen[75:83, 18:22].all()
 
 
+def test_a_thin_stroke_on_an_empty_layer_keeps_its_color(plate_run):
+    layer = np.zeros((96, 128, 4), np.uint8)
+    layer[70:88, 30] = 0, 255, 0, 255
+    layer[70:88, 40] = 0, 255, 0, 128
+    (bare,) = inpaint_frames(plate_run, MASKS, frames=[2])
+    (result,) = inpaint_frames(plate_run, MASKS, frames=[2], clean_plates={2: layer})
+    opacity = layer[..., 3:] / 255
+    expected = opacity * layer[..., :3] + (1 - opacity) * bare.image
+    assert np.abs(result.image - expected)[70:88, 28:43].max() < 20
+
+
 def test_a_plate_without_a_number_goes_to_the_frame_that_it_shows(plate_run, tmp_path):
     plate = Image.fromarray(paint_plate(plate_run, 5, (0, 255, 0)))
     Image.fromarray(MASK).save(tmp_path / "mask.png")

@@ -128,6 +128,23 @@ def test_a_hard_shadow_is_found_whole_in_every_frame(speed, shadow_px, caplog):
     assert "shadow" not in caplog.text
 
 
+def test_vignetting_is_no_shadow(caplog):
+    _, clean, car, _, graph = film()
+    y, x = np.indices(SIZE)
+    falloff = np.exp(-1.2 * ((x - 100) ** 2 + (y - 60) ** 2) / (100**2 + 60**2))[..., None]
+    frames = (np.where(car[..., None], (200, 40, 40), clean) * falloff).astype(np.uint8)
+    assert (find_shadows(frames, car, graph) & ~car).mean() < 0.002
+
+
+def test_dark_regions_that_do_not_move_along_with_the_object_are_no_shadow():
+    frames, _, car, _, graph = film()
+    detector = ShadowDetector(Aligner(make_flow(frames, car, graph)), dict(enumerate(car)))
+    near = {t: dilate(mask, 30) & ~mask for t, mask in enumerate(car)}
+    bars = np.indices(SIZE)[1] % 24 < 2
+    candidates = {t: (ring * (1 + bars)).astype(np.uint8) for t, ring in near.items()}
+    assert not np.any([*detector.link_candidates(candidates).values()])
+
+
 def test_a_shadow_that_goes_on_beyond_what_was_found_is_doubted():
     frames, _, car, shadow, graph = film(shadow_px=90)
     detector = ShadowDetector(Aligner(make_flow(frames, car, graph)), dict(enumerate(car)))
