@@ -47,7 +47,7 @@ def covers_static_logo(mask: np.ndarray, frames: Iterable[np.ndarray]) -> bool:
     min_fraction = max(MIN_FIXED_FRACTION, 8 / len(images) ** 2)
     for channel in range(3):
         gradients = np.stack(np.gradient(images[..., channel], axis=(1, 2)), -1)
-        magnitudes = np.linalg.norm(gradients, axis=-1)
+        magnitudes = np.hypot(gradients[..., 0], gradients[..., 1])
         edges = (magnitudes > MIN_GRADIENT).mean(0)
         # The contrast of an overlay varies with the scene behind it, so only directions count.
         mean = (gradients / (magnitudes[..., None] + 1e-3)).mean(0)

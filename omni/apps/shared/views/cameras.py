@@ -20,7 +20,7 @@ PLANE_TOLERANCE = 1.5
 MIN_TRACKS = 12
 """Number of tracks that must agree on a homography."""
 
-NUM_ITERATIONS = 10
+NUM_ITERATIONS = 8
 """Number of times that the cameras and the depths are fitted in turn."""
 
 MIN_NOISE_CELLS = 0.08

@@ -69,12 +69,11 @@ class Footage:
     def to_cells(self, image: np.ndarray) -> np.ndarray:
         """Average an image (H, W, ...) to finite float32 cells (h, w, ...)."""
         below, right = (-side % self.cell_px for side in image.shape[:2])
-        image = cv2.copyMakeBorder(
-            image.astype(np.float32), 0, below, 0, right, cv2.BORDER_REPLICATE
-        )
-        cells = cv2.resize(image, self.size[::-1], interpolation=cv2.INTER_AREA)
-        cells[~np.isfinite(cells)] = 0
-        return cells
+        cells = image.astype(np.float32)
+        if below or right:
+            cells = cv2.copyMakeBorder(cells, 0, below, 0, right, cv2.BORDER_REPLICATE)
+        cells = cv2.resize(cells, self.size[::-1], interpolation=cv2.INTER_AREA)
+        return np.nan_to_num(cells, False, 0, 0, 0) if image.dtype.kind == "f" else cells
 
     def is_unmasked(self, t: int, xy: np.ndarray) -> np.ndarray:
         """Test whether positions (R, C, 2) are inside frame `t` and outside its dilated mask."""

@@ -88,6 +88,7 @@ class Sweep:
         """Return the float32 depth (R, C), which is swept at every `stride`-th cell.
 
         The gray `images` (h, w) of the `cameras` are relative to the contrast, and NaN in masks.
+        The first is the frame's own.
         """
         grid, prior = (values[::stride, ::stride].copy() for values in (self._grid, self.prior))
         xy, level = (cv2.resize(values, (3, 3)) for values in (grid, prior))
@@ -104,8 +105,9 @@ class Sweep:
         costs = np.empty((len(planes), rows, columns), np.float32)
         views = np.empty((len(images), rows, columns), np.float32)
         flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+        sources = [*zip(images, cameras, views, strict=True)]
         for k, plane in enumerate(planes):
-            for image, camera, view in zip(images, cameras, views, strict=True):
+            for image, camera, view in sources[k > 0 :]:  # the frame itself is the same in all
                 matrix = to_index @ (camera[:, :3] + np.outer(camera[:, 3], plane)) @ to_grid
                 cv2.warpPerspective(image, matrix, (columns, rows), view, flags, 0, (np.nan,))
             offset = (cv2.transform(grid, plane[None]) - prior) / np.float32(step)
