@@ -119,7 +119,7 @@ class _PartFinder:
         window = Window(footage, t, box)
         others = drop_slivers((footage.to_cells(footage.masks(t) > 0) > 0.5) & ~mask)[box]
         distance = measure_distance(mask[box], exact=False)
-        views = self._aligner.by_depth(window, footage.list_neighbors(t, rules.view_gaps))
+        views = self._aligner.by_depth(window, [], also=footage.list_neighbors(t, rules.view_gaps))
         transients, _ = find_transients(window, views, rules.drift_cells)
         differs, is_compared = find_transients(window, views, drift=0, slack=0)
         transients &= distance > margin / 2  # the object's soft edge would join all parts

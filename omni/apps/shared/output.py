@@ -311,6 +311,9 @@ class EditOutput:
         if self._content == "matted":
             colors, alpha = np.dsplit(image, [3])
             return self._quantize(colors * alpha if self._premultiply else colors, alpha)
+        is_plain = image.shape[2] == 3 and not (self._pixels.alpha or self._encode or self._decode)
+        if is_plain and image.dtype == self._dtype == self._output_dtype == np.uint8:
+            return image
         colors, alpha = self._normalize(image)
         wants_premultiplied = self._premultiply or not self._pixels.alpha
         differs = self._premultiplied != wants_premultiplied or self._encode or self._decode

@@ -189,9 +189,7 @@ class Inpainter:
             mosaic.add_sources(objects.align(hole, nearby), mosaic.missing)
         for s in plates:
             self._add_plate(mosaic, s, views.get(s))
-        background = np.ones_like(hole.cells)
-        for objects in self._objects:
-            background &= objects.find_surfaces(hole)[0] == 0
+        background = ~np.any([objects.find_surfaces(hole)[0] for objects in self._objects], 0)
         if (wanted := mosaic.missing & background).any():
             masks = (self._footage.get_masked(s)[hole.box] for s in shot)
             extra = {shot[k] for k in find_extra_sources(masks, wanted, {position})} - {*views}

@@ -99,7 +99,7 @@ class Aligner:
 
         Args:
             window: The cells to align.
-            sources: Frames in the order of preference.
+            sources: Frames in the order of preference. Without any, the tracks give the depth.
             wanted: (R, C) mask. If given, only the sources that are needed to show it are taken.
             also: Further frames, which are always returned, but not asked for the depth.
             subject: Returns the center (2,) in a frame of an object whose shadow must not pass for
@@ -125,7 +125,8 @@ class Aligner:
         gains = {s: self._estimate_gain(t, s, start[::2], ends[s][::2]) for s in used}
         images = [self._read_gray(s, gains.get(s, 1) / window.contrast) for s in (t, *chosen)]
         stride = 1 if is_fine and window.known.size < MAX_SWEPT_CELLS else 2
-        depth = sweep.find_depth(images, [cameras[s] for s in (t, *chosen)], stride)
+        swept = [cameras[s] for s in (t, *chosen)]
+        depth = sweep.find_depth(images, swept, stride) if chosen else sweep.prior
         return [View(window, s, project(cameras[s], window.grid, depth), gains[s]) for s in used]
 
     def by_flow(
