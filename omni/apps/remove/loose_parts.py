@@ -115,7 +115,7 @@ class _PartFinder:
             return found
         margin = rules.margin_cells
         reach = rules.reach * np.sqrt(mask.sum()) + margin
-        box = find_bounding_box(mask, round(reach) + 2 * rules.limb_cells + margin)
+        box = find_bounding_box(mask, round(2 * reach))
         window = Window(footage, t, box)
         others = drop_slivers((footage.to_cells(footage.masks(t) > 0) > 0.5) & ~mask)[box]
         distance = measure_distance(mask[box], exact=False)
