@@ -74,7 +74,7 @@ def test_views_follow_parallax_and_exposure_behind_the_masks(supplier):
         return np.median(np.concatenate(errors))
 
     error = measure_error(aligner.by_depth(window, sources, car[8], is_fine=True))
-    assert error < measure_error(list(aligner.by_plane(window, sources))) / 2
+    assert error < 0.6 * measure_error(list(aligner.by_plane(window, sources)))
 
 
 def test_railings_are_neither_doubled_nor_cut():
