@@ -15,7 +15,6 @@ from itertools import product
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.known_objects import mask_all_objects
 from omni.apps.shared.inpainting.object_motion import ObjectMotions
 from omni.apps.shared.regions import (
     close_gaps,
@@ -26,7 +25,7 @@ from omni.apps.shared.regions import (
     measure_distance,
 )
 from omni.apps.shared.views.aligner import Aligner
-from omni.apps.shared.views.footage import CACHED_FRAMES
+from omni.apps.shared.views.footage import CACHED_FRAMES, mask_all_objects
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.transients import find_transients
 from omni.apps.shared.views.view import Window

@@ -7,7 +7,7 @@ Conversely, the ground that other frames show behind a rider's leg is not what t
 Shapes: h x w cells of a frame, R x C cells around a hole. Positions are in cells.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from itertools import product
@@ -19,18 +19,14 @@ import numpy as np
 from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
 from omni.apps.shared.regions import drop_slivers, list_labels
-from omni.apps.shared.views.footage import CACHED_FRAMES, Footage
+from omni.apps.shared.views.footage import CACHED_FRAMES
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import View, Window
 from omni.geometry.coords import length, remap_image
-from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
+from omni.geometry.labels import dilate, find_bounding_box
 from omni.runtime.threads import locked_cache
-from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["Hole", "KnownObjects", "find_other_objects", "mask_all_objects"]
-
-MAX_OTHER_OVERLAP = 0.6
-"""A run's object is distinct from the masked ones if they cover less than this fraction of it."""
+__all__ = ["Hole", "KnownObjects"]
 
 SLIVER_RADIUS_CELLS = 2
 """Half the width up to which a labeled area is taken for a disagreement between two masks."""
@@ -47,31 +43,6 @@ SLOW_REVEALED_FRACTION = 0.5
 CARRIED_REVEALED_FRACTION = 0.3
 """The same, below which the object carries the masked one. Alignments then tend to slip off the
 hidden part onto its neighbors, and must agree with the object's overall motion."""
-
-
-def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
-    """Return the labels (h, w) of a run's objects in frame `t` that a mask (H, W) leaves out."""
-    if store.labels is None:
-        return np.zeros(store.size, np.uint8)
-    labels = store.labels[t]
-    masked = resize_nearest(store.region.crop(mask), store.size) > 0
-    covered = np.bincount(labels[masked], minlength=256)
-    is_other = covered < MAX_OTHER_OVERLAP * np.bincount(labels.ravel(), minlength=256)
-    is_other[UNKNOWN_LABEL] = False
-    return labels * is_other[labels]
-
-
-def mask_all_objects(store: Store, masks: Mapping[int, np.ndarray]) -> tuple[PackedLabels, Footage]:
-    """Return labels (H, W) at the processing size, and a run's frames without any known object."""
-    empty = np.zeros(store.video_size, np.uint8)
-    labels = PackedLabels(
-        (t, resize_nearest(store.region.crop(masks.get(t, empty)), store.size))
-        for t in range(len(store.shots))
-    )
-    occupied = PackedLabels(
-        (t, own | find_other_objects(store, t, masks.get(t, empty))) for t, own in labels.items()
-    )
-    return labels, Footage(store.frames, occupied.__getitem__, store.shots)
 
 
 @dataclass(frozen=True, eq=False)

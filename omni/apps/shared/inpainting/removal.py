@@ -6,10 +6,9 @@ from dataclasses import replace
 import numpy as np
 
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame, Inpainter
-from omni.apps.shared.inpainting.known_objects import find_other_objects
 from omni.apps.shared.masks.outline import grow_masks, reshape_matte
 from omni.apps.shared.messages import warn_about_frames
-from omni.apps.shared.views.footage import Footage
+from omni.apps.shared.views.footage import Footage, find_other_objects
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.geometry.labels import PackedLabels, dilate_square, resize_nearest
 from omni.io.images.levels import saturate_cast

@@ -16,7 +16,6 @@ import cv2
 import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 
-from omni.apps.shared.inpainting.known_objects import mask_all_objects
 from omni.apps.shared.messages import warn_about_frames
 from omni.apps.shared.regions import (
     close_gaps,
@@ -29,6 +28,7 @@ from omni.apps.shared.regions import (
     spread,
 )
 from omni.apps.shared.views.aligner import Aligner
+from omni.apps.shared.views.footage import mask_all_objects
 from omni.apps.shared.views.tracks import FlowTracks
 from omni.apps.shared.views.view import Window, mean_channels
 from omni.geometry.labels import PackedLabels, dilate, find_bounding_box

@@ -63,7 +63,8 @@ def estimate_shading(
     step = min(extent // 4, *compared.shape)
     coarse = np.s_[step // 2 :: step, step // 2 :: step]
     ratio = np.log((target[coarse].clip(0) + BLACK) / (source[coarse].clip(0) + BLACK))
-    compared, radii, falloff = compared[coarse], radii[coarse], 0
+    compared, radii = compared[coarse], radii[coarse]
+    falloff = np.zeros_like(radii)
     for _ in range(NUM_ITERATIONS):
         weight = compared * radii * geman_mcclure(ratio[..., 1] - falloff, MAX_SHADING)
         falloff = radii * (np.vdot(weight, ratio[..., 1]) / (np.vdot(weight, radii) + 1))

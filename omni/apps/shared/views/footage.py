@@ -8,14 +8,18 @@ import numpy as np
 
 from omni.apps.shared.regions import DETAIL_SIDE_PX, find_center, measure_distance
 from omni.geometry.coords import length, pixel_centers, remap_image, tolerance_scale
-from omni.geometry.labels import dilate
+from omni.geometry.labels import PackedLabels, dilate, resize_nearest
+from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["CACHED_FRAMES", "Footage", "Images"]
+__all__ = ["CACHED_FRAMES", "Footage", "Images", "find_other_objects", "mask_all_objects"]
 
 Images = Sequence[np.ndarray] | Mapping[int, np.ndarray] | np.ndarray
 
 MASK_MARGIN_PX = 4
 """Mask dilation that covers the soft edge of the object, at a frame height of `DETAIL_SIDE_PX`."""
+
+MAX_OTHER_OVERLAP = 0.6
+"""A run's object is distinct from the masked ones if they cover less than this fraction of it."""
 
 CACHED_FRAMES = 100
 """Number of frames whose cells are kept in memory. It covers the regular sources of a frame."""
@@ -69,7 +73,7 @@ class Footage:
     def to_cells(self, image: np.ndarray) -> np.ndarray:
         """Average an image (H, W, ...) to finite float32 cells (h, w, ...)."""
         below, right = (-side % self.cell_px for side in image.shape[:2])
-        cells = image.astype(np.float32)
+        cells: np.ndarray = image.astype(np.float32)
         if below or right:
             cells = cv2.copyMakeBorder(cells, 0, below, 0, right, cv2.BORDER_REPLICATE)
         cells = cv2.resize(cells, self.size[::-1], interpolation=cv2.INTER_AREA)
@@ -88,3 +92,28 @@ class Footage:
         shot = self.list_shot(t)
         places = shot.index(t) + np.outer(list(gaps), (-1, 1)).ravel()
         return [s for s in dict.fromkeys(np.take(shot, places, mode="clip").tolist()) if s != t]
+
+
+def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
+    """Return the labels (h, w) of a run's objects in frame `t` that a mask (H, W) leaves out."""
+    if store.labels is None:
+        return np.zeros(store.size, np.uint8)
+    labels = store.labels[t]
+    masked = resize_nearest(store.region.crop(mask), store.size) > 0
+    covered = np.bincount(labels[masked], minlength=256)
+    is_other = covered < MAX_OTHER_OVERLAP * np.bincount(labels.ravel(), minlength=256)
+    is_other[UNKNOWN_LABEL] = False
+    return labels * is_other[labels]
+
+
+def mask_all_objects(store: Store, masks: Mapping[int, np.ndarray]) -> tuple[PackedLabels, Footage]:
+    """Return labels (H, W) at the processing size, and a run's frames without any known object."""
+    empty = np.zeros(store.video_size, np.uint8)
+    labels = PackedLabels(
+        (t, resize_nearest(store.region.crop(masks.get(t, empty)), store.size))
+        for t in range(len(store.shots))
+    )
+    occupied = PackedLabels(
+        (t, own | find_other_objects(store, t, masks.get(t, empty))) for t, own in labels.items()
+    )
+    return labels, Footage(store.frames, occupied.__getitem__, store.shots)

@@ -107,7 +107,8 @@ class CornerTracks:
     def move(self, t: int, s: int, xy: np.ndarray) -> np.ndarray:
         """Move corners (N, 2) from frame `t` to frame `s`, or to NaN if they are lost."""
         _, own, other = np.intersect1d(self._ids[t], self._ids[s], True, return_indices=True)
-        _, rows, kept = np.intersect1d(*map(as_complex, (xy, self._xy[t][own])), False, True)
+        alive = as_complex(self._xy[t][own])
+        _, rows, kept = np.intersect1d(as_complex(xy), alive, return_indices=True)
         end = np.full_like(xy, np.nan)
         end[rows] = self._xy[s][other[kept]]
         return end
