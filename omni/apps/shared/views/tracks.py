@@ -23,7 +23,7 @@ MIN_CONFIDENCE = 0.75
 MAX_TRACKING_SIDE_PX = 720
 """Short side down to which larger frames are reduced for tracking corners."""
 
-NUM_CORNERS = 700
+NUM_CORNERS = 400
 """Number of corners that are tracked at a time."""
 
 MAX_CYCLE_ERROR_PX = 0.5
