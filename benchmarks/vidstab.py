@@ -131,7 +131,9 @@ def compare_methods(video: Path, options: argparse.Namespace) -> list[dict]:
                 "threads=1",
                 "flow.workers=1",
             ]
-            flow = partial(preprocess_video, folder / "input", run, preset, settings)
+            flow = partial(
+                preprocess_video, folder / "input", run, config=preset, overrides=settings
+            )
             out = folder / name / "####.png"
             render = partial(stabilize, run, out, smooth=str(window), crop=True)
             seconds[name] = time_once(folder / f"{preset}.json", flow) + time_cpu(render)
