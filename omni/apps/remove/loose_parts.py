@@ -41,7 +41,7 @@ COLOR_STEP_GRAY_LEVELS = 16
 """Side of the bins of an object's color histogram."""
 
 FOREIGN, POSSIBLE, FOUND = 1, 2, 3
-"""What a frame tells of a cell that is not background: whether it belongs to a loose part."""
+"""Classes of foreground cells: another object, a candidate for a loose part, or such a part."""
 
 
 @dataclass(frozen=True)
