@@ -190,7 +190,7 @@ QUERIES = Recipe(
     "queries",
     (*QUERY_INPUTS, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
-    version=15,
+    version=16,
 )
 FITTED_QUERIES = Recipe("fitted_queries", (QUERIES, FIT), ("output.source",))
 

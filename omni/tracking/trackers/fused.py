@@ -400,14 +400,14 @@ def _load_interpolator(
 
 
 def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:
-    """Return masks (T, h, w) of the static surfaces whose paths the long tracks take, if any."""
+    """Return labels (T, h, w) of the static surfaces whose paths the long tracks take, if any."""
     is_used = has_trait(tracks.source, Trait.STATIONARY) & tracks.is_confident
     rows, columns = is_used.cpu().numpy().nonzero()
     if not len(rows):
         return None
     labels = np.stack([read_bare_surfaces(store, t) for t in span])
     used = labels[columns, *locate_pixels(tracks.xy.cpu().numpy()[rows, columns], store.size)]
-    return np.isin(labels, used[used > 0])
+    return labels * np.isin(labels, used)
 
 
 def _add_shared_errors(sigma: Tensor, tracks: Interpolation) -> Tensor:

@@ -22,7 +22,7 @@ from omni.tracking.trackers.fusion import Estimate
 from omni.tracking.trackers.neighbors import Neighbors
 from omni.tracking.trackers.proposals import combine_jacobians, fit_affine, propose, weight_inliers
 from omni.tracking.trackers.support import Support
-from omni.tracking.trackers.table import STATIC_LABEL, TrackTable, WindowPositions
+from omni.tracking.trackers.table import SURFACE_OFFSET, TrackTable, WindowPositions
 from omni.tracking.trackers.witnesses import WitnessGrid
 
 __all__ = ["Interpolation", "TrackInterpolator"]
@@ -123,7 +123,7 @@ class TrackInterpolator:
             # A point next to the surface may follow its tracks, but the mask does not show it.
             is_stationary = has_trait(source, Trait.STATIONARY)
             source = source.masked_fill(is_stationary & ~queries.is_static[:, None], CAMERA)
-            is_shown = table.look_up_labels(columns, xy.movedim(0, -1)) == STATIC_LABEL
+            is_shown = table.look_up_labels(columns, xy.movedim(0, -1)) > SURFACE_OFFSET
             has_own_color = color_votes > 0
             by_mask = (support * has_own_color).masked_fill(is_shown, 1)
             support = by_mask.where(is_stationary & queries.is_static[:, None], support)

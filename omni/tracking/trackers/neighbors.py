@@ -20,14 +20,14 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.nearest import NearestPoints
 from omni.geometry.records import ArrayRecord
 from omni.tracking.trackers.proposals import propose, solve, transform
-from omni.tracking.trackers.table import STATIC_LABEL, TrackTable
+from omni.tracking.trackers.table import SURFACE_OFFSET, TrackTable
 
 __all__ = ["KnownPaths", "NeighborSearch", "Neighbors", "hand_over_neighbors", "replace_neighbors"]
 
 PIXEL_CORNERS = (-0.49, -0.49), (-0.49, 0.49), (0.49, -0.49), (0.49, 0.49)
 """Offsets from a position to the pixels from which its color is interpolated."""
 
-NUM_LABELS = STATIC_LABEL + 1
+NUM_LABELS = 2 * SURFACE_OFFSET
 """Number of values that a label can take."""
 
 EXCLUDED_PX = 1e4
@@ -146,9 +146,10 @@ class NeighborSearch:
         error = self._compare_patches(table, column, xy, candidates, local)
         # At the very outline of a static surface, a query may as well be on its neighbor.
         corners = xy + xy.new_tensor(PIXEL_CORNERS)[:, None]
-        is_static = (table.look_up_labels(column, corners) == STATIC_LABEL).all(0)
+        is_static = (table.look_up_labels(column, corners) > SURFACE_OFFSET).all(0)
         # A track that flees from an occluder or a shadow keeps the color of a plain surface best.
-        is_foreign = is_static[:, None] & (table.track_labels[candidates] != STATIC_LABEL)
+        own_label = table.look_up_labels(column, xy)[:, None]
+        is_foreign = is_static[:, None] & (table.track_labels[candidates] != own_label)
         error = error.masked_fill(is_foreign & ~is_foreign.all(1, keepdim=True), self.foreign_error)
         lowest = error.amin(1, keepdim=True)
         score = -distance / self.distance_scale_px - self.color_weight * (error - lowest) / (

@@ -17,10 +17,10 @@ from omni.correspondences.interface import UNKNOWN_SIGMA_PX
 from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
 from omni.geometry.coords import locate_pixels, tolerance_scale
 
-__all__ = ["STATIC_LABEL", "TrackTable", "WindowPositions"]
+__all__ = ["SURFACE_OFFSET", "TrackTable", "WindowPositions"]
 
-STATIC_LABEL = 256
-"""Label of all static surfaces, which differs from that of any object."""
+SURFACE_OFFSET = 256
+"""Added to the label of a static surface, which then exceeds that of any object."""
 
 
 class WindowPositions(NamedTuple):
@@ -45,7 +45,7 @@ class TrackTable:
         video: (T, h, w, 3) uint8 images of these frames.
         noise: (T,) noise levels of the frames in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
-        static: (T, h, w) bool masks of its plain, static surfaces, or None.
+        static: (T, h, w) uint8 labels of its plain, static surfaces, or None.
         is_missed: (L,) mask of the tracks that the field has failed to fit, or None.
 
     Attributes:
@@ -133,7 +133,8 @@ class TrackTable:
         labels = torch.zeros_like(x) if self._labels is None else self._labels[columns, y, x].long()
         if self.static is None:
             return labels
-        return labels.masked_fill(self.static[columns, y, x] & (labels == 0), STATIC_LABEL)
+        surface = self.static[columns, y, x].long()
+        return labels.where((labels > 0) | (surface == 0), SURFACE_OFFSET + surface)
 
     def find_ending(self, direction: int) -> Tensor:
         """Return a mask (L + 1,) of the rows that end before the window does, in a direction.

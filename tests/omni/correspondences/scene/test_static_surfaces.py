@@ -1,5 +1,7 @@
 """The paths of the points within the mask of a static surface."""
 
+from functools import partial
+
 import cv2
 import numpy as np
 import pytest
@@ -132,28 +134,39 @@ def test_a_surface_that_fills_the_frame_does_not_follow_its_occluder(tmp_path):
     assert not (has_moved & (tracks.source == SURFACE)).any()
 
 
-def test_a_query_that_is_about_to_be_covered_does_not_flee_with_the_object():
+def find_leader(video, paths, confidence, static):
+    """Return which of two long tracks (2, 3, 2) a query at (21, 16) in frame 0 follows most."""
+    ones = torch.ones(2, 3)
+    tracks = LongTracks(
+        torch.tensor(paths), ones, confidence, ones.byte(), 0 * ones, ones, torch.arange(2)
+    )
+    jacobians = torch.eye(2).view(4, 1, 1) * ones
+    table = TrackTable(tracks, jacobians, range(3), video, ones[0], None, static)
+    neighbors = NeighborSearch().find(table, torch.tensor([0]), torch.tensor([[21.0, 16]]))
+    return neighbors.index[0, neighbors.weight.argmax()]
+
+
+@pytest.fixture
+def passing_object():
     video = torch.full((3, 32, 64, 3), 200, dtype=torch.uint8)
     for t in range(3):
         video[t, :, 12 * t : 12 * t + 16] = 30
+    return video
+
+
+def test_a_query_that_is_about_to_be_covered_does_not_flee_with_the_object(passing_object):
     on_table = [(22.0, 16)] * 3
     on_object = [(14 + 12 * t, 16) for t in range(3)]
-    ones = torch.ones(2, 3)
-    tracks = LongTracks(
-        torch.tensor([on_table, on_object]),
-        ones,
-        ones,
-        ones.byte(),
-        0 * ones,
-        ones,
-        torch.arange(2),
-    )
-    jacobians = torch.eye(2).view(4, 1, 1) * ones
+    find = partial(find_leader, passing_object, [on_table, on_object], torch.ones(2, 3))
+    assert find(static=None) == 1
+    assert find(static=(passing_object[..., 0] == 200).byte().numpy()) == 0
 
-    def find_leader(static):
-        table = TrackTable(tracks, jacobians, range(3), video, ones[0], None, static)
-        neighbors = NeighborSearch().find(table, torch.tensor([0]), torch.tensor([[21.0, 16]]))
-        return neighbors.index[0, neighbors.weight.argmax()]
 
-    assert find_leader(static=None) == 1
-    assert find_leader(static=(video[..., 0] == 200).numpy()) == 0
+@pytest.mark.parametrize(("far_label", "leader"), [(2, 0), (1, 1)])
+def test_a_query_does_not_follow_a_track_of_another_surface(passing_object, far_label, leader):
+    on_table = [(22.0, 16)] * 3
+    dragged = [(20 + 12 * t, 16) for t in range(3)]  # from the far side, by the object
+    confidence = torch.tensor([[1.0, 1, 1], [0.9, 0.9, 1]])
+    static = (passing_object[..., 0] == 200).byte().numpy()
+    static[..., 40:] *= far_label
+    assert find_leader(passing_object, [on_table, dragged], confidence, static) == leader
